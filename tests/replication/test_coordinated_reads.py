@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.support.replication.peers import mark_unfit
 from tests.support.replication.replicas import (
     UNIX_MS,
     at,
@@ -16,10 +17,10 @@ from tests.support.replication.replicas import (
 )
 from zephyr.protocol.model import NO_RING, Failure, ReadRequest, Trace
 from zephyr.protocol.peer import Operation, Status
+from zephyr.replication.peer_health import HEDGE_DELAY_UNKNOWN_S
 from zephyr.replication.routes import (
     BUDGET_MAX,
     HEDGE_DELAY_MAX_S,
-    HEDGE_DELAY_UNKNOWN_S,
     PHI_SUSPICIOUS,
     RANKS_KEPT_S,
     STEP_S,
@@ -177,7 +178,7 @@ def test_hedged_reads_have_a_budget():
 
 def test_an_owner_that_is_unfit_for_updates_is_read_last():
     coordinator = build("n1", "n2", "n3")
-    coordinator.updates.outliers.unfit.add("n2")
+    mark_unfit(coordinator, "n2")
     assert [call.node_id for call in sends(coordinator.begin(ReadRequest(b"key"), at(1)).effects)] == ["n3"]
 
 

@@ -5,6 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from tests.support.replication.peers import mark_unfit
 from tests.support.replication.replicas import at, build, key_owned_by, sends
 from zephyr.protocol.model import CLUSTER_VERSION_MAX
 from zephyr.protocol.peer import Operation
@@ -60,6 +61,6 @@ def test_a_full_proposer_delegates_instead_of_evicting_and_runs_no_rival_round()
 def test_no_update_is_delegated_to_an_unfit_or_an_earlier_owner(rank, unfit, monkeypatch):
     monkeypatch.setattr("zephyr.replication.paxos.dispatch.Update.choose_owner", lambda _update, _now: "n1")
     proposer = FullProposer(rank)
-    proposer.own.updates.outliers.unfit.update(unfit)
+    mark_unfit(proposer.own, *unfit)
     assert proposer.forwarded() == []
     assert proposer.has_taken_the_key()

@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.support.replication.peers import mark_unfit
 from tests.support.replication.replicas import (
     at,
     build,
@@ -88,7 +89,7 @@ def test_a_forgotten_version_may_be_a_later_write_of_the_key(changed_s, failure)
 
 def test_a_proposer_that_is_no_owner_cannot_rule_out_a_forgotten_version():
     outsider = among("n1", "n2", "n3", "n4")
-    outsider.updates.outliers.unfit.update(("n2", "n3", "n4"))
+    mark_unfit(outsider, "n2", "n3", "n4")
     calls = sends(outsider.begin(late_put(key_owned_by(outsider, lambda owners: "n1" not in owners)), NOW).effects)
     effects = [effect for call in calls for effect in find_nothing(outsider, call)]
     assert sends(effects) == []

@@ -8,9 +8,9 @@ from tests.support.replication.replicas import RING_ONE, RING_TWO, UNIX_MS, at, 
 from zephyr.protocol.model import UNANSWERED, Failure, ReadRequest, WriteRequest
 from zephyr.protocol.peer import Operation, Status
 from zephyr.replication.paxos.phases import Accept, Prepare
+from zephyr.replication.peer_health import HEDGE_DELAY_UNKNOWN_S
 from zephyr.replication.plain_writes import PlainWrite
 from zephyr.replication.reads import NO_VERSION, QuorumRead
-from zephyr.replication.routes import HEDGE_DELAY_UNKNOWN_S
 from zephyr.replication.write_states import RESTAMPS_MAX
 from zephyr.store.record import VERSION_ZERO, HybridLogicalClock, pack_record, version_after
 

@@ -20,7 +20,7 @@ from zephyr.protocol.model import Failure, Outcome, ReadRequest, UpdateRequest, 
 from zephyr.protocol.peer import Status
 from zephyr.replication import jobs, requests
 from zephyr.replication.jobs import OTHER_RING_PAUSE_S
-from zephyr.replication.routes import HEDGE_DELAY_UNKNOWN_S
+from zephyr.replication.peer_health import HEDGE_DELAY_UNKNOWN_S
 
 
 @pytest.mark.parametrize("request_", [
@@ -142,8 +142,8 @@ def test_calls_without_an_answer_are_counted_by_peer():
     coordinator.failed(call.call_id, "the connection ended", at(1.1), sent=True)
     coordinator.begin(WriteRequest(b"key", b"value", quorum="all", timeout_s=1), at(2))
     coordinator.poll(at(5))
-    assert sum(coordinator.latencies.unanswered.values()) >= 3
-    assert coordinator.latencies.unanswered[call.node_id] == 2
+    assert sum(coordinator.latencies.unanswered().values()) >= 3
+    assert coordinator.latencies.unanswered()[call.node_id] == 2
 
 
 def test_more_replicas_than_there_are_is_refused_also_where_all_goes_well():

@@ -52,7 +52,7 @@ def test_a_frame_is_one_answer_where_latencies_are_counted():
     _, effects = coordinator.begin_all(requests, at(1))
     for frame in effects:
         completions(coordinator, frame, ((0, acknowledged()),) * 3)
-    assert {node_id: len(peer.samples) for node_id, peer in coordinator.latencies._peers.items()} == {"n2": 1, "n3": 1}
+    assert {node_id: len(peer.samples) for node_id, peer in coordinator.latencies._all().items()} == {"n2": 1, "n3": 1}
 
 
 def test_a_read_whose_answer_had_no_room_in_its_frame_gets_a_frame_of_its_own():

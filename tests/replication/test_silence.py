@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.support.replication.peers import silent_peers
 from tests.support.replication.replicas import (
     at,
     build,
@@ -35,7 +36,7 @@ class Watcher:
         self.calls += sends(self.node.poll(at(self.now_s)))
 
     def seconds_until_silent(self, lag_s=0.0):
-        while not self.silence.silent:
+        while not silent_peers(self.node):
             self.tick(lag_s)
             assert self.now_s < 5
         return self.now_s - 1
@@ -57,7 +58,7 @@ def test_a_node_whose_timer_is_late_waits_longer_but_not_for_ever(lag_s):
     watcher = Watcher()
     watcher.tick()
     watcher.tick(lag_s)
-    assert not watcher.silence.silent
+    assert not silent_peers(watcher.node)
     assert watcher.seconds_until_silent(lag_s=0.05) < lag_s + 0.4
 
 
@@ -67,9 +68,9 @@ def test_a_silent_peer_is_pinged_until_it_answers():
     watcher.tick()
     assert (len(watcher.calls), watcher.now_s) == (2, pytest.approx(1 + silent_s + PING_PERIOD_S))
     watcher.node.failed(watcher.calls[0].call_id, "closed", at(2), sent=True)
-    assert watcher.silence.silent == {"n2"}
+    assert silent_peers(watcher.node) == {"n2"}
     watcher.node.replied(watcher.calls[1].call_id, Status.OK, (False,), at(2))
-    assert (watcher.silence.silent, watcher.node.deadline()) == (set(), float("inf"))
+    assert (silent_peers(watcher.node), watcher.node.deadline()) == (set(), float("inf"))
 
 
 def test_a_peer_that_is_reachable_again_starts_without_blame():
@@ -78,7 +79,7 @@ def test_a_peer_that_is_reachable_again_starts_without_blame():
     for unreachable in (["n2"], []):
         route(watcher.node, unreachable)
         watcher.node.poll(at(watcher.now_s))
-        assert watcher.silence.silent == {*unreachable}
+        assert silent_peers(watcher.node) == {*unreachable}
 
 
 def test_an_older_cluster_sends_no_pings_but_knows_who_is_overdue():

@@ -146,7 +146,7 @@ def test_a_lost_offer_without_testimony_ends_as_unknown():
 
 def test_an_offer_to_a_dead_owner_is_taken_over():
     peers = offering()
-    peers.node.routes._not_dead = {"n2", "n3"}
+    peers.node.routes.peers.of("n1").is_gone = True
     peers.wait(0.1)
     peers.answer("n2", VOTE)
     peers.answer("n3", VOTE)

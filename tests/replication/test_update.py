@@ -5,6 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec import ValidationError
 
+from tests.support.replication.peers import mark_unfit
 from tests.support.replication.replicas import at, build, key_owned_by, route, sends
 from zephyr.config import Settings
 from zephyr.protocol.model import CLUSTER_VERSION_MAX, Condition, Failure, Outcome, UpdateRequest
@@ -229,7 +230,7 @@ def test_updates_of_one_turn_share_a_call_from_version_2_on(version, operations)
 def test_a_node_of_the_previous_release_is_no_substitute_because_it_would_forward_back(old, chosen):
     coordinator = build("n1", "n2", "n3", "n4")
     route(coordinator, old=old)
-    coordinator.updates.outliers.unfit.add("n2")
+    mark_unfit(coordinator, "n2")
     request = UpdateRequest(key_owned_by(coordinator, lambda owners: owners == ("n2", "n3", "n4")), "delete")
     assert [call.node_id for call in sends(coordinator.begin(request, at(1)).effects)] == [chosen]
 

@@ -155,7 +155,7 @@ class Readiness:
 
     def _slots_served(self) -> int:
         """Return how many of the sampled slots have enough reachable owners for the default quorums."""
-        settings, unreachable = self._settings, self._coordinator.routes.unreachable
+        settings, unreachable = self._settings, self._coordinator.routes.placements.unreachable
         ring = self._coordinator.replica.ring
         is_owner = self._event_s < self._ownership.until_s
         if is_owner and not unreachable:

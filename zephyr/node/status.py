@@ -104,7 +104,7 @@ def of_requests(coordinator: Coordinator) -> RequestsStatus:
         updates=coordinator.proposer.update_count,
         update_rounds=coordinator.proposer.round_count,
         update_retries=coordinator.proposer.retry_count,
-        unfit_owners=len(coordinator.updates.outliers.unfit),
+        unfit_owners=len([peer for peer in coordinator.routes.peers.records.values() if peer.is_unfit]),
         takeovers={result: coordinator.updates.offers.takeovers[result] for result in TAKEOVER_RESULTS},
         catch_ups={"log": fetcher.deltas_applied, "snapshot": fetcher.snapshots_taken, "lost": fetcher.lost},
         read_repairs=coordinator.context.repaired_count,
@@ -113,7 +113,7 @@ def of_requests(coordinator: Coordinator) -> RequestsStatus:
         refused_stamps=coordinator.replica.refused_stamp_count,
         clock_skew_ms=coordinator.skew.ms,
         peer_latencies=latencies.totals(),
-        peer_unanswered=dict(latencies.unanswered),
+        peer_unanswered=latencies.unanswered(),
     )
 
 

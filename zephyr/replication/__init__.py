@@ -4,6 +4,7 @@ Start with `coordinator`, which turns each request into a job. `replica` serves 
 
     jobs, requests, batches        the life cycle of a request, its timer, and its frames to peers
     placement, routes              the owners and quorums of a slot, and the order in which reads ask owners
+    peer_health                    one record of each peer, and whether it may serve, run updates, or be waited for
     silence, backlog               the detection of peers that do not answer, and the large values that may explain that
     reads, miss_causes             quorum reads with read repair and hedging, and the cause of a miss
     group_reads                    reads of the keys with one hash tag, which first drop the expired ones

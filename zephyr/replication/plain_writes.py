@@ -62,7 +62,7 @@ class PlainWrite(QuorumWrite):
         facts.is_informed = self._is_informed
         facts.has_same_owners = placement.has_writers_of(self._stamped_by)
         facts.has_stray_copies = bool(self.stray_copies)
-        facts.may_wait = not self._has_waited and not all(context.routes.is_suspected(owner) for owner in self.waiting)
+        facts.may_wait = not self._has_waited and any(context.peers.is_awaited(owner) for owner in self.waiting)
         return facts
 
     def may_store_first(self, now: Instant) -> bool:

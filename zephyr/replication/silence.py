@@ -36,6 +36,7 @@ from zephyr.protocol.gossip import BacklogReport, Packet
 from zephyr.protocol.model import Instant, NodeId
 from zephyr.protocol.operations import AskBusy, BusyReport, reply_of
 from zephyr.replication.backlog import Backlog
+from zephyr.replication.peer_health import SilenceWatch
 from zephyr.replication.requests import RequestTable
 from zephyr.replication.routes import Routes
 
@@ -61,36 +62,10 @@ PING_PERIOD_S: Final = 0.5
 """A silent peer is pinged again after this time, because a ping is lost with its connection."""
 
 
-class _Peer:
-    def __init__(self) -> None:
-        self.heard_s = -inf
-        self.asked_s = inf
-        """Monotonic second of the first call since `heard_s` that the peer should answer at once."""
-        self.reply_timeout_s = REPLY_TIMEOUT_MIN_S
-        self.timeout_valid_until_s = -inf
-        """The reply timeout is computed again from then on."""
-
-
-class _Watch:
-    """The wait for any reply of a peer."""
-
-    def __init__(self, began_s: float, due_s: float) -> None:
-        self.began_s = began_s
-        self.due_s = due_s
-        self.pinged_s = inf
-        self.datagram_due_s = inf
-        self.datagram_heard_s = -inf
-        self.own_backlog_bytes = 0
-        """What was ahead of the ping."""
-        self.peer_backlog_bytes = 0
-        """The most that the peer has reported to be ahead of its reply."""
-
-
 class SilenceDetector:
     """Tracks which peers owe replies, pings those for which requests wait, and tells the requests of a silent one."""
 
     def __init__(self, node: NodeContext, routes: Routes, requests: RequestTable) -> None:
-        self.silent = routes.silent
         self.backlog = Backlog()
         self._calls = node.calls
         self._outbox = node.outbox
@@ -98,67 +73,58 @@ class SilenceDetector:
         self._timeout_s = node.settings.request_timeout
         self._routes = routes
         self._requests = requests
-        self._unreachable = routes.unreachable
-        """As of the last `poll`."""
-        self._peers: dict[NodeId, _Peer] = {}
-        self._watches: dict[NodeId, _Watch] = {}
+        self._peers = routes.peers
         self._datagram_targets: dict[NodeId, None] = {}
-
-    def _peer(self, node_id: NodeId) -> _Peer:
-        peer = self._peers.get(node_id)
-        if peer is None:
-            peer = self._peers[node_id] = _Peer()
-        return peer
 
     def note_call(self, node_id: NodeId, now: Instant) -> None:
         """Note a call that the peer can answer without other nodes."""
-        peer = self._peer(node_id)
-        peer.asked_s = min(peer.asked_s, now.monotonic_s)
+        replies = self._peers.of(node_id).replies
+        replies.asked_s = min(replies.asked_s, now.monotonic_s)
 
     def note_long_update(self, node_id: NodeId, call_id: int, size_bytes: int, deadline_s: float, now: Instant) -> None:
         """Note a call with large updates. A takeover would send them again, over links that may be full."""
         self.backlog.add(call_id, size_bytes, deadline_s, now, node_id)
-        self._peer(node_id).timeout_valid_until_s = -inf
+        self._peers.of(node_id).replies.timeout_valid_until_s = -inf
 
     def note_reply(self, node_id: NodeId, now: Instant) -> None:
         """Note any reply."""
-        peer = self._peer(node_id)
-        peer.heard_s = now.monotonic_s
-        peer.asked_s = inf
-        if len(self._watches) > 0:
-            self._unwatch(node_id)
-
-    def _unwatch(self, node_id: NodeId) -> None:
-        self._watches.pop(node_id, None)
-        self.silent.discard(node_id)
+        peer = self._peers.of(node_id)
+        peer.replies.heard_s = now.monotonic_s
+        peer.replies.asked_s = inf
+        if peer.watch is not None:
+            self._peers.end_watch(peer)
 
     def owed_s(self, node_id: NodeId, now: Instant) -> float:
         """Return for how long a peer has owed a reply."""
-        return max(0.0, now.monotonic_s - self._peer(node_id).asked_s)
+        return max(0.0, now.monotonic_s - self._peers.of(node_id).replies.asked_s)
 
     def is_overdue(self, node_id: NodeId, now: Instant) -> bool:
         """Return whether a peer is overdue or silent."""
         owed_s = self.owed_s(node_id, now)
-        return owed_s >= REPLY_TIMEOUT_MIN_S and (
-            node_id in self.silent or owed_s >= self.reply_timeout_s(node_id, now)
-        )
+        if owed_s < REPLY_TIMEOUT_MIN_S:
+            return False
+        return self._peers.of(node_id).is_silent or owed_s >= self.reply_timeout_s(node_id, now)
+
+    def may_not_answer(self, node_id: NodeId, now: Instant) -> bool:
+        """Return whether a peer is not worth a wait, or overdue, so that a round must not depend on it."""
+        return not self._peers.is_awaited(node_id) or self.is_overdue(node_id, now)
 
     def silent_since_s(self, node_id: NodeId) -> float:
         """Return the monotonic second since which requests have waited for a silent peer. Infinite for any other."""
-        watch = self._watches.get(node_id)
-        return inf if watch is None or node_id not in self.silent else watch.began_s
+        peer = self._peers.of(node_id)
+        return peer.watch.began_s if peer.watch is not None and peer.is_silent else inf
 
     def reply_timeout_s(self, node_id: NodeId, now: Instant) -> float:
         """Return the time within which a peer should reply."""
-        peer = self._peer(node_id)
-        if now.monotonic_s >= peer.timeout_valid_until_s:
+        replies = self._peers.of(node_id).replies
+        if now.monotonic_s >= replies.timeout_valid_until_s:
             latencies = self._routes.latencies
             usual_s = max(latencies.usual_s(without=node_id), latencies.distance_s(node_id))
             limit_s = max(REPLY_TIMEOUT_MIN_S, REPLY_TIMEOUT_SHARE_MAX * self._timeout_s)
             transfer_s = self.backlog.longest_update_bytes(node_id) / SLOW_LINK_BYTES_PER_S
-            peer.reply_timeout_s = min(REPLY_TIMEOUT_MIN_S + REPLY_TIMEOUT_ROUND_TRIPS * usual_s + transfer_s, limit_s)
-            peer.timeout_valid_until_s = now.monotonic_s + REPLY_TIMEOUT_MIN_S / 2
-        return peer.reply_timeout_s
+            replies.timeout_s = min(REPLY_TIMEOUT_MIN_S + REPLY_TIMEOUT_ROUND_TRIPS * usual_s + transfer_s, limit_s)
+            replies.timeout_valid_until_s = now.monotonic_s + REPLY_TIMEOUT_MIN_S / 2
+        return replies.timeout_s
 
     def watch(self, node_ids: Iterable[NodeId], since_s: float, now: Instant) -> None:
         """Find out whether peers are silent, for which a request has waited since that monotonic second.
@@ -166,36 +132,38 @@ class SilenceDetector:
         Any reply ends the watch, so a request that goes on waiting calls this again.
         """
         for node_id in node_ids:
-            if node_id not in self._watches and self._cluster_version.has(features.TAKEOVER):
-                peer = self._peer(node_id)
-                due_s = max(min(since_s, peer.asked_s), peer.heard_s) + self.reply_timeout_s(node_id, now)
-                self._watches[node_id] = _Watch(max(since_s, peer.heard_s), due_s)
+            peer = self._peers.of(node_id)
+            if peer.watch is None and self._cluster_version.has(features.TAKEOVER):
+                replies = peer.replies
+                due_s = max(min(since_s, replies.asked_s), replies.heard_s) + self.reply_timeout_s(node_id, now)
+                self._peers.begin_watch(peer, SilenceWatch(max(since_s, replies.heard_s), due_s))
                 self._outbox.wake_by(due_s)
 
     def deadline(self) -> float:
         """Return the monotonic second at which `poll` has work."""
-        if not self._watches:
-            return inf
-        return min([min(watch.due_s, watch.datagram_due_s) for watch in self._watches.values()])
+        due_s = inf
+        for peer in self._peers.watched:
+            assert peer.watch is not None
+            due_s = min(due_s, peer.watch.due_s, peer.watch.datagram_due_s)
+        return due_s
 
     def poll(self, now: Instant) -> None:
         """Ping the watched peers that are overdue or silent, and judge those that were pinged."""
-        if self._unreachable is not self._routes.unreachable:
-            self._follow_members()
         self.backlog.sweep(now)
-        for node_id, watch in list(self._watches.items()):
-            if not self._cluster_version.has(features.TAKEOVER):
-                self._unwatch(node_id)
+        for peer in list(self._peers.watched):
+            watch = peer.watch
+            if watch is None or not self._cluster_version.has(features.TAKEOVER):
+                self._peers.end_watch(peer)
                 continue
             if watch.datagram_due_s <= now.monotonic_s:
-                watch.datagram_due_s = now.monotonic_s + self._datagram_period_s(node_id, now)
-                self._datagram_targets[node_id] = None
+                watch.datagram_due_s = now.monotonic_s + self._datagram_period_s(peer.id, now)
+                self._datagram_targets[peer.id] = None
             if watch.due_s > now.monotonic_s:
                 continue
-            if watch.pinged_s == inf or node_id in self.silent:
-                self._ping(node_id, watch, now)
+            if watch.pinged_s == inf or peer.is_silent:
+                self._ping(peer.id, watch, now)
             else:
-                self._judge(node_id, watch, now)
+                self._judge(peer.id, watch, now)
 
     def _datagram_period_s(self, node_id: NodeId, now: Instant) -> float:
         return self.reply_timeout_s(node_id, now) / DATAGRAMS_PER_TIMEOUT
@@ -208,28 +176,19 @@ class SilenceDetector:
 
     def note_datagram(self, packet: Packet, now: Instant) -> None:
         """Note any packet of gossip, which shows that its sender runs."""
-        watch = self._watches.get(packet.sender)
+        peer = self._peers.records.get(packet.sender)
+        watch = None if peer is None else peer.watch
         if watch is not None:
             watch.datagram_heard_s = now.monotonic_s
             for message in packet.messages:
                 if isinstance(message, BacklogReport):
                     watch.peer_backlog_bytes = max(watch.peer_backlog_bytes, message.size_bytes)
 
-    def _follow_members(self) -> None:
-        """Forget the peers that are gone, and those that are back. All coordinators then agree on them at once."""
-        routes = self._routes
-        for node_id in list(self._peers):
-            if routes.is_gone(node_id) or (node_id in self._unreachable and node_id not in routes.unreachable):
-                del self._peers[node_id]
-                self._unwatch(node_id)
-        self._unreachable = routes.unreachable
-
-    def _ping(self, node_id: NodeId, watch: _Watch, now: Instant) -> None:
+    def _ping(self, node_id: NodeId, watch: SilenceWatch, now: Instant) -> None:
+        is_silent = self._peers.of(node_id).is_silent
         watch.pinged_s = now.monotonic_s
-        watch.due_s = now.monotonic_s + (
-            PING_PERIOD_S if node_id in self.silent else self.reply_timeout_s(node_id, now)
-        )
-        if node_id not in self.silent and self._cluster_version.has(features.BACKLOG_REPORTS):
+        watch.due_s = now.monotonic_s + (PING_PERIOD_S if is_silent else self.reply_timeout_s(node_id, now))
+        if not is_silent and self._cluster_version.has(features.BACKLOG_REPORTS):
             watch.datagram_due_s = now.monotonic_s + self._datagram_period_s(node_id, now)
             watch.own_backlog_bytes = self.backlog.size_bytes()
         self.note_call(node_id, now)
@@ -244,7 +203,7 @@ class SilenceDetector:
             self.note_reply(node_id, now)
             self._routes.note_report(node_id, report, now)
 
-    def _judge(self, node_id: NodeId, watch: _Watch, now: Instant) -> None:
+    def _judge(self, node_id: NodeId, watch: SilenceWatch, now: Instant) -> None:
         lag_s = now.monotonic_s - watch.due_s
         if lag_s > LAG_MAX_S:  # This node was paused, perhaps before the ping had left.
             self._ping(node_id, watch, now)
@@ -256,11 +215,11 @@ class SilenceDetector:
         if watch.due_s <= now.monotonic_s:
             watch.due_s = now.monotonic_s + PING_PERIOD_S
             watch.datagram_due_s = inf
-            self.silent.add(node_id)
+            self._peers.of(node_id).set_silent(is_silent=True)
             self._routes.rank_again()
             self._requests.tell_of_silence(node_id, now)
 
-    def _backlog_s(self, watch: _Watch) -> float:
+    def _backlog_s(self, watch: SilenceWatch) -> float:
         """Return for how long large values may delay the ping and its reply."""
         own_s = min(watch.own_backlog_bytes / SLOWEST_LINK_BYTES_PER_S, OWN_BACKLOG_SHARE_MAX * self._timeout_s)
         return min(own_s + watch.peer_backlog_bytes / SLOWEST_LINK_BYTES_PER_S, BACKLOG_SHARE_MAX * self._timeout_s)

@@ -110,7 +110,7 @@ class JournalFollower:
 
     def follows_reachable(self) -> bool:
         """Return whether no further journal can be expected soon."""
-        unreachable = self._context.routes.unreachable
+        unreachable = self._context.placements.unreachable
         return self.feeds.covers([feed.node_id for feed in self.feeds.all if feed.node_id not in unreachable])
 
     def _ask(self, feed: Feed, now: Instant) -> None:

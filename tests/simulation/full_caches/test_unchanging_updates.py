@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.support.replication.peers import mark_unfit
 from tests.support.simulation.full_stores import ROOM, VALUE, FillingClient
 from tests.support.simulation.large_hash import VALUE_MAX, held, hset
 from zephyr.chaos.values import incompressible
@@ -110,7 +111,7 @@ def test_a_script_writes_even_if_the_owner_with_the_body_cannot_run_it(obstacle)
     client, request = LastCopyClient(features.LATE_WRITES - 1), update(WRITING)
     cluster = client.cluster
     if obstacle == "unfit":
-        cluster.node(client.proposer).coordinator.updates.outliers.unfit.add(client.holder)
+        mark_unfit(cluster.node(client.proposer).coordinator, client.holder)
     elif obstacle == "declines":
         cluster.node(client.holder).coordinator.updates.context.updater.objection = lambda _request: "no scripts"
     else:

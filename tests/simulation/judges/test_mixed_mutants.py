@@ -4,6 +4,7 @@ from itertools import count
 
 import pytest
 
+from tests.support.replication.peers import mark_unfit
 from tests.support.simulation.directed import hold_calls, hold_ring_changes, recorded_cluster
 from tests.support.simulation.mixed_runs import as_if_no_owner_held_the_old_key
 from tests.support.simulation.replication import owners_of
@@ -57,7 +58,7 @@ class Calls:
 
     def avoid(self, node_id, *others):
         """Let a node read the others last, and forward no update to them."""
-        self.cluster.node(node_id).coordinator.updates.outliers.unfit.update(others)
+        mark_unfit(self.cluster.node(node_id).coordinator, *others)
 
     def violations(self, read="get"):
         self.finish()

@@ -3,6 +3,7 @@
 import pytest
 
 from tests.support.contexts import pin_cluster_version
+from tests.support.replication.peers import mark_unfit
 from tests.support.simulation.large_hash import FIELDS, LargeHashClient, block, held, hset
 from tests.support.simulation.replication import owners_of
 from tests.support.simulation.restarts import saving_cluster, start_and_sync, stop_and_save
@@ -156,7 +157,7 @@ def test_beside_release_0_3_an_owner_runs_a_copy_even_if_all_are_unfit():
     for node_id in cluster.nodes:
         pin_cluster_version(cluster.node(node_id), 3)
         cluster.node(node_id).coordinator.routes.writer_of = lambda _version: ""
-    client.updates(client.first).outliers.unfit.update(owners_of(cluster, target))
+    mark_unfit(client.updates(client.first), *owners_of(cluster, target))
     assert client.run(client.first, restore) == ["OK"]
 
 

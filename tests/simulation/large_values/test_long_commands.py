@@ -3,6 +3,7 @@
 import pytest
 
 from tests.support.contexts import pin_cluster_version
+from tests.support.replication.peers import mark_unfit, unfit_peers
 from tests.support.simulation.large_hash import FIELDS, block, held, hset
 from tests.support.simulation.mixed_runs import assert_green
 from tests.support.simulation.replication import owners_of
@@ -39,7 +40,7 @@ def test_a_command_that_outlasts_the_timeout_succeeds_and_so_do_the_updates_behi
     assert sorted(client.end_of(result) for result in behind) == [[number + 1] for number in range(len(behind))]
     client.fields |= MORE | {b"n": b"%d" % len(behind)}
     client.assert_replicated()
-    assert not any(client.updates(node_id).outliers.unfit for node_id in cluster.nodes)
+    assert not any(unfit_peers(client.updates(node_id)) for node_id in cluster.nodes)
 
 
 @pytest.mark.nightly
@@ -102,7 +103,7 @@ def test_a_key_that_expires_between_two_slices_does_not_return(client):
 
 def test_a_round_of_another_node_between_two_slices_is_not_lost(client):
     long = client.begin_long(client.first, hset(MORE))
-    client.updates(client.second).outliers.unfit.add(client.first)
+    mark_unfit(client.updates(client.second), client.first)
     client.change(1, by=client.second)
     assert client.share(client.first).tasks
     assert client.end_of(long) == [len(MORE)]
@@ -116,11 +117,11 @@ def test_a_long_command_returns_to_the_first_owner_when_that_runs_updates_again(
     monkeypatch.setattr(dispatch, "EXTRA_S", 1.0)
     client = SlicedHashClient(monkeypatch, slice_s=0.02)
     coordinator = getattr(client, role)
-    client.updates(coordinator).outliers.unfit.add(client.first)
+    mark_unfit(client.updates(coordinator), client.first)
     monkeypatch.setattr(client.updates(coordinator).outliers, "doubt", lambda *_: None)
     long = client.cluster.submit(coordinator, block(hset(MORE)))
     client.cluster.until(lambda: client.share(client.second).slice_count >= 3 * SHORT_TURNS_MAX + 3)
-    client.updates(coordinator).outliers.unfit.clear()
+    mark_unfit(client.updates(coordinator), client.first, is_unfit=False)
     client.keep_sending([client.first], block([b"hincrby", KEY, b"n", b"1"]), 0.1)
     assert client.end_of(long) == [len(MORE)]
 

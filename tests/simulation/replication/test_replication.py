@@ -5,6 +5,7 @@ from collections import Counter
 import msgpack
 import pytest
 
+from tests.support.replication.peers import mark_unfit
 from tests.support.simulation.cluster import IDS
 from tests.support.simulation.replication import hint_count, owners_of, stored_value, synced_cluster
 from zephyr.chaos.sim.cluster_scenarios import SETTINGS
@@ -298,7 +299,7 @@ def test_an_explanation_shows_the_state_of_each_replica(cluster):
 def let_two_nodes_make_updates(cluster: Simulation) -> None:
     """Make two nodes take themselves for the first live owner of every key, as it can happen while a ring changes."""
     for node_id in ("n1", "n2"):
-        cluster.node(node_id).coordinator.updates.outliers.unfit.update({*IDS} - {node_id})
+        mark_unfit(cluster.node(node_id).coordinator, *{*IDS} - {node_id})
 
 
 @pytest.mark.nightly

@@ -4,6 +4,7 @@ from collections import Counter
 
 import pytest
 
+from tests.support.replication.peers import mark_unfit
 from tests.support.simulation.cluster import IDS
 from tests.support.simulation.directed import hold_calls, hold_ring_changes
 from tests.support.simulation.replication import owners_of
@@ -150,7 +151,7 @@ def test_a_write_that_was_taken_and_overwritten_is_not_repeated(has_died):
 
 def test_a_write_that_a_round_has_overwritten_unseen_is_repeated():
     client = DelayedWriteClient()
-    client.updates(client.first).outliers.unfit.add(client.third)  # So it is not read.
+    mark_unfit(client.updates(client.first), client.third)  # So it is not read.
     client.send(b"1000")
     client.deliver(client.third)
     assert record_value(client.cluster.ask(client.first, increment(quorum="all")).record) == b"1"

@@ -4,6 +4,7 @@ from functools import partial
 
 import pytest
 
+from tests.support.replication.peers import silent_peers
 from tests.support.simulation.updates import KEY, KeyClient, block
 from zephyr.chaos.sim.network import Constant, Path
 from zephyr.chaos.values import incompressible
@@ -106,8 +107,8 @@ def test_an_owner_that_hangs_after_it_has_reported_its_backlog_is_soon_silent():
     client.cluster.limit_links(1.5e6)
     client.cluster.submit(client.outsider, block([b"expire", KEY, b"100"]))
     client.cluster.wait(0.3)
-    silent = client.cluster.node(client.outsider).coordinator.routes.silent
-    assert not silent
+    coordinator = client.cluster.node(client.outsider).coordinator
+    assert not silent_peers(coordinator)
     client.cluster.stop(client.first)
     client.cluster.wait(0.15)
-    assert silent == {client.first}
+    assert silent_peers(coordinator) == {client.first}

@@ -3,6 +3,7 @@
 import pytest
 
 from tests.support.contexts import pin_cluster_version
+from tests.support.replication.peers import mark_unfit, unfit_peers
 from tests.support.replication.replicas import at, build, sends
 from tests.support.simulation.cluster import IDS
 from tests.support.simulation.directed import hold_calls
@@ -87,7 +88,7 @@ def test_a_put_outlasts_many_rounds():
 def test_owners_that_disagree_neither_lose_nor_repeat_an_increment():
     client = KeyClient()
     for node_id in IDS:
-        client.updates(node_id).outliers.unfit.update({*IDS} - {node_id})
+        mark_unfit(client.updates(node_id), *{*IDS} - {node_id})
     bursts, now_s = UpdateClient(client.cluster), client.cluster.now_s
     for number in range(300):
         bursts.start(now_s + number * 0.008, now_s + number * 0.008 + 0.001)
@@ -102,8 +103,8 @@ class Duel(KeyClient):
 
     def __init__(self):
         super().__init__()
-        self.updates(self.first).outliers.unfit.add(self.second)
-        self.updates(self.second).outliers.unfit.add(self.first)
+        mark_unfit(self.updates(self.first), self.second)
+        mark_unfit(self.updates(self.second), self.first)
         self.checks = UpdateClient(self.cluster)
 
     def hold_writes(self, caller, *owners):
@@ -160,7 +161,7 @@ def test_an_owner_that_restarts_between_the_phases_lets_no_two_rounds_build_on_o
     slow, restarted, rival = client.first, client.second, client.third
     cluster.ask(slow, increment(quorum="all"), wait_s=0.3)
     cluster.cut(slow, rival)
-    client.updates(rival).outliers.unfit.update((slow, restarted))
+    mark_unfit(client.updates(rival), slow, restarted)
     rounds, other_bytes = client.updates(slow).proposer, 1 << 40
     rounds.waits.reserve(other_bytes)  # The round waits for room after its first phase.
     late = cluster.submit(slow, increment())
@@ -228,7 +229,7 @@ def test_a_silent_owner_is_passed_over_until_it_has_proved_fit_for_a_while():
         assert client.unfit() == [client.first]
         cluster.wait(2 * PROBE_S)
         assert client.unfit() == []
-        assert client.updates(client.outsider).outliers._recoveries[client.first].passes == passes
+        assert client.updates(client.outsider).context.peers.of(client.first).probes.passes == passes
     assert client.value() == 3
     assert client.updates(client.second).proposer.update_count == 4  # Its first read was slow, which caused a probe.
 
@@ -238,7 +239,7 @@ def test_an_update_without_witnesses_ends_when_its_owner_is_declared_dead():
     cluster = client.cluster
     cluster.stop(client.first)
     result = cluster.submit(client.outsider, increment(timeout_s=60, quorum="1"))
-    cluster.until(lambda: client.first in cluster.node(client.outsider).coordinator.routes.unreachable, 60, poll_s=0.1)
+    cluster.until(lambda: client.updates(client.outsider).context.peers.of(client.first).is_unreachable, 60, poll_s=0.1)
     cluster.wait(0.3)
     assert cluster.outcome(result).failure is Failure.UNKNOWN
     assert "is dead" in cluster.outcome(result).detail
@@ -320,7 +321,7 @@ def test_slow_probes_pass_while_the_other_peers_are_slow_too(took_s):
         [probe] = sends(coordinator.end_turn(at(second)))
         detector.poll(at(second + took_s))
         coordinator.replied(probe.call_id, Status.OK, encode_outcome(Outcome()).encode(), at(second + took_s))
-        assert not detector.unfit
+        assert not unfit_peers(coordinator)
 
 
 @pytest.mark.nightly

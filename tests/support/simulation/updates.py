@@ -1,5 +1,6 @@
 """A client that updates one key, and its requests."""
 
+from tests.support.replication.peers import unfit_peers
 from tests.support.simulation.cluster import IDS
 from tests.support.simulation.replication import owners_of, synced_cluster
 from zephyr.config import Settings
@@ -29,7 +30,7 @@ class KeyClient:
         return self.cluster.node(node_id).coordinator.updates
 
     def unfit(self):
-        return [*self.updates(self.outsider).outliers.unfit]
+        return unfit_peers(self.updates(self.outsider))
 
     def together(self, node_id, *requests, wait_s=0.1):
         results = [self.cluster.submit(node_id, request) for request in requests]

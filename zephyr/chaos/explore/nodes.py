@@ -184,9 +184,9 @@ def build_coordinator(setup: Setup) -> Coordinator:
     if revision is not None:
         store.bodies.install(KEY, revision.version, revision.body())
     if setup.unfit:
-        coordinator.routes.unfit.add(setup.unfit)
+        coordinator.routes.peers.of(setup.unfit).set_unfit(is_unfit=True)
     if setup.unreachable:
-        coordinator.routes.unreachable[setup.unreachable] = True
+        coordinator.routes.peers.of(setup.unreachable).is_unreachable = True
         coordinator.routes.placements.set_unreachable(frozenset([setup.unreachable]))
     if not setup.is_idle:
         begin = instant(BEGIN_S, setup.clock_offset_ms)
@@ -230,7 +230,7 @@ class Shell:
 
     def awaits(self, answer: Message, now_s: float) -> bool:
         """Return whether a request depends on an answer: then a refusal in its place makes the node ask for a ring."""
-        if answer.call_id in self._ringless_calls or answer.sender in self._coordinator.routes.silent:
+        if answer.call_id in self._ringless_calls or self._coordinator.routes.peers.of(answer.sender).is_silent:
             return True
         refusal = self._memo.message(answer.sender, answer.receiver, answer.call_id, True, *_NEWER_RING)
         self._receive(refusal, instant(now_s, self._setup.clock_offset_ms))
@@ -269,10 +269,10 @@ class Shell:
 
     def _take_for_silent(self, peer: NodeId, now: Instant) -> None:
         context = self._coordinator.context
-        for other in sorted(context.silence.silent):
+        for other in [item.id for item in context.peers.records.values() if item.is_silent]:
             context.silence.note_reply(other, now)
         context.silence.watch([peer], now.monotonic_s, now)
-        context.silence.silent.add(peer)
+        context.peers.of(peer).set_silent(is_silent=True)
         context.routes.rank_again()
         context.requests.tell_of_silence(peer, now)
 

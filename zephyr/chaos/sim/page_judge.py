@@ -204,7 +204,7 @@ def _state_of(simulated: SimulatedNode) -> Hashable:
     """Return a process, its rings, the members that it has given up, and whether it stops."""
     node = simulated.node
     rings = node.view.version, version_of(node.reconciler.record)
-    return simulated.address, rings, frozenset(node.coordinator.routes.unreachable), node.member.state
+    return simulated.address, rings, node.coordinator.routes.placements.unreachable, node.member.state
 
 
 def _of_assurances(screen: Screen, failed: Outcome) -> Iterator[tuple[str, str]]:

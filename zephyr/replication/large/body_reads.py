@@ -137,7 +137,7 @@ class BodyRead(QuorumJob[ReadRequest]):
         context = self.context
         if self._queued_at == context.id:
             return inf
-        is_busy = any(owner != self._queued_at and context.routes.is_busy(owner, now) for owner in self.waiting)
+        is_busy = any(owner != self._queued_at and context.peers.of(owner).is_busy(now) for owner in self.waiting)
         since_s = max(self._confirmed_s(), self._asked_s if is_busy else -inf)
         return since_s + min(BUSY_HEDGE_TIMEOUT_S, context.settings.request_timeout / 2)
 

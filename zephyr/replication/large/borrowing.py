@@ -55,7 +55,7 @@ class BodyCopy(QuorumJob[ReadRequest]):
             self.end(refused("the item is larger than the memory bound", Failure.TOO_LARGE), now)
             return
         self.placement = context.placements.of(self.slot)
-        self._sources = sorted(self.placement.peers, key=context.routes.is_avoided)
+        self._sources = sorted(self.placement.peers, key=context.peers.is_avoided)
         if self.loan.body is not None:
             context.store.bodies.lend(self._snapshot.revision)
         self.advance(now)

@@ -286,7 +286,7 @@ class BodyFetcher:
             self._pause(task, head, now)
             return
         if task.source not in left:
-            task.source, task.pinned = min(left, key=context.routes.is_avoided), b""
+            task.source, task.pinned = min(left, key=context.peers.is_avoided), b""
         revisions = [*own, *holding.reachable(own)[-REVISIONS_MAX // 2 :]]
         if snapshot is None:
             revisions.insert(0, NO_REVISION)

@@ -13,6 +13,7 @@ from typing import Final
 from zephyr.protocol import features
 from zephyr.protocol.model import Instant, NodeId
 from zephyr.replication.paxos.queue import QueuedUpdate
+from zephyr.replication.peer_health import May
 
 QUICK_OWNERS: Final = 3
 TAKEOVER_REPLY_TIMEOUTS: Final = 2
@@ -36,12 +37,13 @@ def _has_spare_owner(update: QueuedUpdate) -> bool:
 
 def is_bypassed(update: QueuedUpdate, owner: NodeId, now: Instant) -> bool:
     """Return whether an update must go to a later owner. If two owners seem silent, the fault is probably here."""
-    routes, writers = update.context.routes, update.placement.writers
-    if owner in routes.unfit:
-        return True
-    if owner not in routes.silent or routes.runs_long_update(owner, update.request.key, now):
+    context, writers = update.context, update.placement.writers
+    may_run = context.peers.of(owner).standing.run_updates
+    if may_run is not May.IF_NEEDED:
+        return may_run is May.NO
+    if context.routes.runs_long_update(owner, update.request.key, now):
         return False
-    return len(writers) == QUICK_OWNERS and _has_spare_owner(update) and len(routes.silent.intersection(writers)) == 1
+    return len(writers) == QUICK_OWNERS and _has_spare_owner(update) and context.peers.count_silent(writers) == 1
 
 
 def is_worth_a_takeover(update: QueuedUpdate, owner: NodeId, now: Instant) -> bool:
@@ -50,4 +52,4 @@ def is_worth_a_takeover(update: QueuedUpdate, owner: NodeId, now: Instant) -> bo
     has_time = (
         now.monotonic_s + TAKEOVER_REPLY_TIMEOUTS * context.silence.reply_timeout_s(owner, now) < update.deadline_s
     )
-    return has_time and (owner in context.routes.unreachable or is_bypassed(update, owner, now))
+    return has_time and (context.peers.of(owner).is_unreachable or is_bypassed(update, owner, now))

@@ -44,6 +44,7 @@ from zephyr.replication.paxos.offered import OfferContext, OfferedUpdate
 from zephyr.replication.paxos.offers import ID_BYTES
 from zephyr.replication.paxos.outliers import DOUBT_S, SLOW_S, OutlierDetector
 from zephyr.replication.paxos.proposer import PaxosProposer
+from zephyr.replication.peer_health import May
 from zephyr.replication.placement import ReplicaPlacement
 from zephyr.resources.policy import NO_MEMORY, takes_forwarded
 from zephyr.resources.scheduler import WorkClass, WorkTask
@@ -265,7 +266,7 @@ class Update(OfferedUpdate):
         if self._loan is not None or self._must_stay(now) or owner in self.passed_over:
             return False
         placement = self.context.placements.of(self.slot)
-        if owner not in placement.peers or owner in self.updates.outliers.unfit or owner in self.context.routes.silent:
+        if owner not in placement.peers or self.context.peers.of(owner).standing.run_updates is not May.YES:
             return False
         return self.context.id in placement.writers[: placement.writers.index(owner)]
 
@@ -334,7 +335,7 @@ class Update(OfferedUpdate):
         if self.offered_by_ring < self.placement.version:
             for owner in owners:
                 is_passed_over = owner in self.passed_over or bypass.is_bypassed(self, owner, now)
-                if not is_passed_over and (owner == owners[0] or owner not in context.routes.without_takeover):
+                if not is_passed_over and (owner == owners[0] or context.peers.of(owner).can_take_over):
                     return owner
             if (
                 not self.placement.is_owner
@@ -405,7 +406,7 @@ class Update(OfferedUpdate):
     def wake(self, now: Instant) -> None:
         """Probe an owner that is slow, and take over from one that is silent or gone. Fail at the deadline."""
         owner = next(iter(self.waiting), "")
-        if owner and self.context.routes.is_gone(owner):
+        if owner and self.context.peers.of(owner).is_gone:
             self.lose_offer(owner, Outcome(Failure.UNKNOWN, f"{owner}, which ran the update, is dead", answered=0), now)
             return
         if owner:
@@ -417,7 +418,7 @@ class Update(OfferedUpdate):
         elif self.state == "asking" and now.monotonic_s < self.deadline_s:
             self.wake_at(now.monotonic_s + SLOW_S)
             self.context.silence.watch(self.waiting, now.monotonic_s - DOUBT_S, now)
-            if owner in self.context.silence.silent:
+            if owner and self.context.peers.of(owner).is_silent:
                 self.on_silent(owner, now)
         else:
             super().wake(now)

@@ -25,7 +25,6 @@ with each probe, which the owner answers at once. If the owner has such work, on
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
 from functools import partial
 from math import inf
 from typing import Final
@@ -47,6 +46,7 @@ from zephyr.protocol.model import (
 from zephyr.protocol.operations import AskBusy, BusyReport, Refusal, UpdateOutcome, reply_of
 from zephyr.protocol.requests import Signal
 from zephyr.replication.jobs import JobContext
+from zephyr.replication.peer_health import HealthProbe, PeerHealth
 from zephyr.ring.slots import key_slot
 from zephyr.updates.codec import encode_update
 
@@ -79,32 +79,9 @@ PASSES_MIN: Final = 3
 PASSES_LATE: Final = 6
 """For an owner that was late. Three probes in a row can all meet one of its bursts by chance."""
 PASSES_MAX: Final = 24
-RELAPSE_S: Final = 60.0
-"""An owner that is unfit again within this time has relapsed."""
 _KEY_PREFIX: Final = b"\0zephyr-probe-"
 _IF_ABSENT: Final = (Condition(is_match=False, versions=()),)
 _PASSED: Final = ("", Failure.PRECONDITION.value)
-
-
-@dataclass(slots=True)
-class _HealthProbe:
-    sent_s: float
-    ends_s: float
-    wait_s: float
-    next_s: float
-    """When the probe ends if it has a result."""
-    has_result: bool = False
-    has_met_silence: bool = False
-    """Whether the owner was already silent. A quick reply then only shows that the probe has met the end of a stall."""
-
-
-@dataclass(slots=True)
-class _Readmission:
-    """An owner's progress towards readmission since it was last found unfit."""
-
-    passes_needed: int
-    passes: int = 0
-    recovered_s: float = inf
 
 
 class OutlierDetector:
@@ -115,14 +92,11 @@ class OutlierDetector:
     ) -> None:
         self._has_long_rounds = has_long_rounds
         self._has_long_work = has_long_work
-        self.unfit = context.routes.unfit
-        """The owners that are passed over."""
         self._is_busy = False
         self._context = context
-        self._probes: dict[NodeId, _HealthProbe] = {}
-        self._recoveries: dict[NodeId, _Readmission] = {}
-        self._late: dict[NodeId, int] = {}
-        """Doubted owner -> the number of its late probes minus its timely ones."""
+        self._peers = context.peers
+        self._probed: list[PeerHealth] = []
+        """The peers with a `probe`, the oldest first."""
         self._sent_count = 0
         self._news: list[TimelineEntry] = []
 
@@ -158,22 +132,22 @@ class OutlierDetector:
 
     def doubt(self, node_id: NodeId, now: Instant) -> None:
         """Probe an owner, unless that has just been done."""
-        if node_id in self._probes:
+        peer = self._peers.of(node_id)
+        if peer.probe is not None:
             return
-        context, key = self._context, self._key_of(node_id)
+        context, key = self._context, self._key_of(peer)
         if key is None:  # The owner has died or left. If it returns, all coordinators should agree on it at once.
-            self.unfit.discard(node_id)
-            self._recoveries.pop(node_id, None)
-            self._late.pop(node_id, None)
+            peer.forget_probes()
             return
         self._sent_count += 1
-        jitter_s = self._jitter_s() if node_id in self._late else 0.0
+        is_late = peer.probes.late_count > 0
+        jitter_s = self._jitter_s() if is_late else 0.0
         next_s = now.monotonic_s + self._period_s(node_id) + jitter_s
-        wait_s = self._wait_s(node_id, now) + jitter_s
-        probe = self._probes[node_id] = _HealthProbe(now.monotonic_s, now.monotonic_s + wait_s, wait_s, next_s)
-        probe.has_met_silence = node_id in context.routes.silent and node_id in self._late
+        wait_s = self._wait_s(peer, now) + jitter_s
+        probe = peer.probe = HealthProbe(now.monotonic_s, wait_s, next_s, has_met_silence=peer.is_silent and is_late)
+        self._probed.append(peer)
         message = encode_update(UpdateRequest(key, "delete", _IF_ABSENT, bytes(PROBE_BYTES), quorum="quorum"), wait_s)
-        on_answered, version = partial(self._on_answered, node_id, probe), context.replica.version
+        on_answered, version = partial(self._on_answered, peer, probe), context.replica.version
         call = context.calls.open(node_id, message, probe.ends_s, on_answered, ring_version=version, is_control=False)
         context.outbox.emit(call)
         if context.cluster_version.has(features.BUSY_OWNERS):
@@ -193,25 +167,25 @@ class OutlierDetector:
         """Return how long a probe of an owner may take because the other peers are slow too."""
         return LATE_LOADED_ROUND_TRIPS * self._context.latencies.usual_s(without=node_id)
 
-    def _wait_s(self, node_id: NodeId, now: Instant) -> float:
-        return PROBE_BUSY_S if self._context.routes.is_busy(node_id, now) else self._period_s(node_id)
+    def _wait_s(self, peer: PeerHealth, now: Instant) -> float:
+        return PROBE_BUSY_S if peer.is_busy(now) else self._period_s(peer.id)
 
     def _period_s(self, node_id: NodeId) -> float:
         return min(max(PROBE_S, self._loaded_s(node_id)), PROBE_LOADED_S)
 
-    def _key_of(self, node_id: NodeId) -> bytes | None:
-        if node_id in self._context.routes.unreachable or node_id not in self._context.replica.member_ids():
+    def _key_of(self, peer: PeerHealth) -> bytes | None:
+        if peer.is_unreachable or peer.id not in self._context.replica.member_ids():
             return None
         for number in range(PROBE_KEYS_MAX):
             key = b"%b%d" % (_KEY_PREFIX, number)
-            if self._context.placements.of(key_slot(key)).reachable[:1] == (node_id,):
+            if self._context.placements.of(key_slot(key)).reachable[:1] == (peer.id,):
                 return key
         return None
 
-    def _on_answered(self, node_id: NodeId, probe: _HealthProbe, event: PeerAnswered, now: Instant) -> None:
-        if self._probes.get(node_id) is not probe or event.status == UNANSWERED:
+    def _on_answered(self, peer: PeerHealth, probe: HealthProbe, event: PeerAnswered, now: Instant) -> None:
+        if peer.probe is not probe or event.status == UNANSWERED:
             return
-        if now.monotonic_s >= probe.ends_s and probe.wait_s < self._wait_s(node_id, now):
+        if now.monotonic_s >= probe.ends_s and probe.wait_s < self._wait_s(peer, now):
             return  # The probe had too little time.
         probe.has_result, probe.ends_s = True, probe.next_s
         self._context.outbox.wake_by(probe.ends_s)
@@ -219,57 +193,63 @@ class OutlierDetector:
         if isinstance(reply, Refusal):
             return  # Another ring or a missing connection says nothing, and makes no update fail.
         if reply.failure not in _PASSED:
-            self._failed(node_id, reply.detail, now)
+            self._failed(peer, reply.detail, now)
             return
-        took_s, late = now.monotonic_s - probe.sent_s, self._late.pop(node_id, 0)
+        history, took_s = peer.probes, now.monotonic_s - probe.sent_s
         distant_s = DOUBT_S + LATE_ROUND_TRIPS * self._context.latencies.farthest_s()
         if not self._context.cluster_version.has(features.SIGNALS):
             read_signal(reply)
-        is_busy = reply.signal == Signal.OWNER_IS_BUSY.value or self._context.routes.is_busy(node_id, now)
-        if (probe.has_met_silence or took_s > max(distant_s, self._loaded_s(node_id))) and not is_busy:
-            self._late[node_id] = min(late + 1, LATE_MAX)
-            if late + 1 >= LATE_MAX or node_id in self.unfit:
-                self._failed(node_id, f"it repeatedly replies late, most recently after {took_s * 1000:.0f} ms", now)
+        is_busy = reply.signal == Signal.OWNER_IS_BUSY.value or peer.is_busy(now)
+        if (probe.has_met_silence or took_s > max(distant_s, self._loaded_s(peer.id))) and not is_busy:
+            history.late_count = min(history.late_count + 1, LATE_MAX)
+            if history.late_count == LATE_MAX or peer.is_unfit:
+                self._failed(peer, f"it repeatedly replies late, most recently after {took_s * 1000:.0f} ms", now)
             return
-        if late > 1:
-            self._late[node_id] = late - 1
-        if node_id in self.unfit:
-            self._passed(node_id, probe, now)
+        history.late_count = max(history.late_count - 1, 0)
+        if peer.is_unfit:
+            self._passed(peer, probe, now)
 
-    def _passed(self, node_id: NodeId, probe: _HealthProbe, now: Instant) -> None:
-        recovery = self._recoveries[node_id]
-        recovery.passes += 1
-        probe.ends_s -= PROBE_S * (1 - PASSES_MIN / recovery.passes_needed)
+    def _passed(self, peer: PeerHealth, probe: HealthProbe, now: Instant) -> None:
+        history = peer.probes
+        history.passes += 1
+        probe.ends_s -= PROBE_S * (1 - PASSES_MIN / history.passes_needed)
         self._context.outbox.wake_by(probe.ends_s)
-        if recovery.passes >= recovery.passes_needed:
-            recovery.recovered_s = now.monotonic_s
-            self.unfit.remove(node_id)
-            self._news.append(TimelineEntry(now.unix_ms, "owner-fit", node_id, "node", "runs updates again"))
+        if history.passes >= history.passes_needed:
+            history.recovered_s = now.monotonic_s
+            peer.set_unfit(is_unfit=False)
+            self._news.append(TimelineEntry(now.unix_ms, "owner-fit", peer.id, "node", "runs updates again"))
 
-    def _failed(self, node_id: NodeId, reason: str, now: Instant) -> None:
-        if node_id not in self.unfit:
-            since_s = now.monotonic_s - RELAPSE_S
-            self._recoveries = {owner: item for owner, item in self._recoveries.items() if item.recovered_s > since_s}
-            last = self._recoveries.get(node_id)
-            first = PASSES_LATE if self._late.get(node_id) == LATE_MAX else PASSES_MIN
-            self._recoveries[node_id] = _Readmission(first if last is None else min(2 * last.passes_needed, PASSES_MAX))
+    def _failed(self, peer: PeerHealth, reason: str, now: Instant) -> None:
+        history = peer.probes
+        if not peer.is_unfit:
+            first = PASSES_LATE if history.late_count == LATE_MAX else PASSES_MIN
+            history.passes_needed = min(2 * history.passes_needed, PASSES_MAX) if history.would_relapse(now) else first
             detail = f"is passed over for updates; its probe failed: {reason}"
-            self._news.append(TimelineEntry(now.unix_ms, "owner-unfit", node_id, "node", detail))
-        self._recoveries[node_id].passes = 0
-        self.unfit.add(node_id)
+            self._news.append(TimelineEntry(now.unix_ms, "owner-unfit", peer.id, "node", detail))
+        history.passes = 0
+        peer.set_unfit(is_unfit=True)
 
     def deadline(self) -> float:
         """Return the monotonic second at which `poll` has work."""
-        return min(probe.ends_s for probe in self._probes.values()) if self._probes else inf
+        due_s = inf
+        for peer in self._probed:
+            due_s = min(due_s, _probe_of(peer).ends_s)
+        return due_s
 
     def poll(self, now: Instant) -> None:
         """End overdue probes, probe unfit and late owners again, and add the results to the timeline."""
-        for node_id in [node_id for node_id, probe in self._probes.items() if probe.ends_s <= now.monotonic_s]:
-            probe = self._probes.pop(node_id)
+        for peer in [item for item in self._probed if _probe_of(item).ends_s <= now.monotonic_s]:
+            probe, peer.probe = _probe_of(peer), None
+            self._probed.remove(peer)
             # If the load has grown since, the probe had too little time, and is repeated.
-            if not probe.has_result and probe.wait_s >= self._wait_s(node_id, now):
-                self._failed(node_id, f"no answer within {probe.wait_s:.2f} s", now)
-            if not probe.has_result or node_id in self.unfit or node_id in self._late:
-                self.doubt(node_id, now)
+            if not probe.has_result and probe.wait_s >= self._wait_s(peer, now):
+                self._failed(peer, f"no answer within {probe.wait_s:.2f} s", now)
+            if not probe.has_result or peer.is_unfit or peer.probes.late_count > 0:
+                self.doubt(peer.id, now)
         while self._news:
             self._context.outbox.emit(Note(self._news.pop(0)))
+
+
+def _probe_of(peer: PeerHealth) -> HealthProbe:
+    assert peer.probe is not None
+    return peer.probe

@@ -113,7 +113,7 @@ class Prepare(QuorumRead):
             order = self.placement.reachable
         else:
             return order
-        return tuple(sorted(order, key=context.routes.is_avoided))
+        return tuple(sorted(order, key=context.peers.is_avoided))
 
     def question(self, _node_id: NodeId, *, wants_record: bool) -> ReadRecord:
         """Ask for a promise too."""
@@ -157,7 +157,7 @@ class Prepare(QuorumRead):
     def await_slow_owners(self, overdue_s: float, now: Instant) -> None:
         """Do not wait long for a silent owner, if another one abstains or lacks only the body."""
         if self._has_met_abstention or self._awaits_body():
-            is_silent = self.context.silence.silent.issuperset(self.waiting)
+            is_silent = self.context.peers.are_silent(self.waiting)
             if now.monotonic_s >= overdue_s or (is_silent and not self.fetching()):  # `on_silent` ends a fetch.
                 self.give_up(now)
             else:
@@ -262,16 +262,13 @@ class Accept(QuorumWrite):
 
     def _may_be_silent(self, peer: NodeId, now: Instant) -> bool:
         """Doubt the first owner too: if this node has its updates, a coordinator has bypassed it."""
-        context = self.context
-        return peer not in self._promisers and (
-            peer == self.placement.reachable[0]
-            or context.routes.is_suspected(peer)
-            or context.silence.is_overdue(peer, now)
-        )
+        if peer in self._promisers:
+            return False
+        return peer == self.placement.reachable[0] or self.context.silence.may_not_answer(peer, now)
 
     def advance(self, now: Instant) -> None:
         """Turn to the spare witnesses if the others have failed or are silent, and none has refused."""
-        if self._spares and not self.is_confirmed and self.context.silence.silent.issuperset(self.waiting):
+        if self._spares and not self.is_confirmed and self.context.peers.are_silent(self.waiting):
             is_refused = bool(self.fenced_ids) or self.awaits_ring or OwnerState.NEWER_ROUND in self.states.values()
             for spare in () if is_refused else self._spares:
                 self.states[spare] = OwnerState.ASKED
@@ -288,12 +285,9 @@ class Accept(QuorumWrite):
 
         That leaves the proposal in doubt, so a short silence is not enough.
         """
-        routes = self.context.routes
         if not self._is_abstaining or not any(state in _REFUSING for state in self.states.values()):
             return False
-        return now.monotonic_s >= self._waits_until_s or all(
-            routes.is_gone(peer) or (peer in routes.silent and routes.is_suspected(peer)) for peer in self.waiting
-        )
+        return now.monotonic_s >= self._waits_until_s or all(map(self.context.peers.is_lost, self.waiting))
 
     # --- replies --------------------------------------------------------------------------------------
 
@@ -442,4 +436,4 @@ class FastAccept(Accept):
         """Before cluster version 7, wait until the last peers are suspected."""
         if self._is_abstaining:
             return Accept.is_hopeless(self, now)
-        return all(self.context.routes.is_suspected(owner) for owner in self.waiting)
+        return not any(self.context.peers.is_awaited(owner) for owner in self.waiting)

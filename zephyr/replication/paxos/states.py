@@ -117,7 +117,7 @@ class Ready(RoundState):
             if update.request.quorum or update.request.sent_version or context.updater.is_slow(update.request):
                 return False
         for peer in placement.peers:
-            if context.routes.is_suspected(peer) or context.silence.is_overdue(peer, now):
+            if context.silence.may_not_answer(peer, now):
                 return False
         if context.cluster_version.has(features.TAKEOVER):
             # A later owner gets updates because the first one is silent, which it may not have noticed itself.

@@ -81,7 +81,7 @@ class Takeover(QuorumJob[ReadRequest]):
             self._finish("long-reply", now)
         elif self._is_quorum(voters := self._voters(latest)):
             self._succeed("chosen", Outcome(version=latest.ballot, answered=self.placement.count(voters)), now)
-        elif silence.silent.issuperset(self.waiting):
+        elif self.context.peers.are_silent(self.waiting):
             self._confirm(latest, now)
         else:
             silence.watch(self.waiting, now.monotonic_s, now)

@@ -118,7 +118,7 @@ class CoverageQueries:
     def _gives_up_s(self, query: CoverageQuery) -> float:
         """Return the monotonic second from which a query can do without its missing members."""
         silence = self._context.silence
-        if not silence.silent or not query.waiting or query.needs_more_replies:
+        if not query.waiting or query.needs_more_replies:
             return inf
         since_s = max([silence.silent_since_s(node_id) for node_id in query.waiting.values()])
         return since_s + query.silence_max_s(query.replies)
