@@ -205,6 +205,14 @@ async def test_a_cluster_of_any_size_fits_the_screen(show, count, width, is_dark
     assert seen.complaints == []
 
 
+async def test_the_releases_of_a_mixed_cluster_are_listed_from_the_oldest(show):
+    members = [member(name, release=release) for name, release in (("n1", "0.10.0"), ("n2", "0.9.0"), ("n3", "0.8.0"))]
+    upgrade = {"cluster_id": None, "cluster_version": 8, "target_version": 10, "state": "blocked", "summary": "not yet"}
+    page, seen = await show(Backend(three(*members, upgrade=upgrade)))
+    await expect(page.locator(".facts")).to_contain_text("n3 on 0.8.0; n2 on 0.9.0; n1 on 0.10.0")
+    assert seen.complaints == []
+
+
 async def test_the_page_works_with_an_answer_that_leaves_out_most_fields(show):
     hollow = passed_on({"node": "n2", "members": [{"id": "n1"}, {"id": "n3"}]}, Views)
     nothing = passed_on({}, Info)

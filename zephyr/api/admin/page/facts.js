@@ -5,6 +5,9 @@ import { listed, nameOf, withNames } from "./names.js";
 import { fact, quiet } from "./parts.js";
 import { authorityWords, duration, isGone, lastChange, observers, ringName, ringReason, sourcesText } from "./words.js";
 
+/** Numeric, because 0.10.0 comes after 0.9.0. */
+const byRelease = new Intl.Collator("en", { numeric: true });
+
 const ETCD_STATES = {
   connected: "connected",
   unreachable: "cannot be reached",
@@ -40,7 +43,7 @@ function theRing(link, nodes) {
 /** The cluster's version and id, the release of each member, and the state of an upgrade. */
 function theVersion({ upgrade, members }) {
   const running = members.filter((row) => row.release && !isGone(row));
-  const releases = [...new Set(running.map((row) => row.release))].sort();
+  const releases = [...new Set(running.map((row) => row.release))].sort(byRelease.compare);
   const idsOn = (release) => running.filter((row) => row.release === release).map((row) => row.id);
   const parts = releases.map((release) => `${releases.length > 1 ? listed(idsOn(release)) : "all"} on ${release}`);
   if (upgrade.cluster_id) parts.push(`id ${upgrade.cluster_id}`);
