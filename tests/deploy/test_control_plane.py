@@ -153,10 +153,10 @@ def test_tokens_are_added_and_revoked_without_a_restart(plane):
 def charts(tmp_path_factory):
     """Return the folders of the released charts, by release."""
     found = {}
-    for name, version in (("0.2.0", 2), ("0.3.0", 3), ("0.4.0", 4), ("0.5.0", 5), ("0.8.0", 8)):
+    for version in (2, 3, 4, 5, 8, 9):
         folder, commit = tmp_path_factory.mktemp("chart"), releases.BY_CLUSTER_VERSION[version]
         releases.unpack(commit, folder, "deploy")
-        found[name] = folder / "deploy/helm"
+        found[f"0.{version}.0"] = folder / "deploy/helm"
     return found
 
 
@@ -188,6 +188,8 @@ CHOSEN = "--set=persistence.enabled=true,redis.sentinel=true,podAnnotations.team
         ("0.8.0", CHOSEN, CHOSEN),
         ("0.8.0", CHOSEN, "--reuse-values"),
         ("0.8.0", f"{CHOSEN} --server-side=false", "--reuse-values"),  # As Helm 3 applies it.
+        ("0.9.0", "", ""),
+        ("0.9.0", CHOSEN, "--reuse-values"),
     ],
 )
 def test_an_upgrade_changes_only_the_image_and_the_probes_and_leaves_etcd(
@@ -235,6 +237,7 @@ def naming(kinds):
         ("0.2.0", "", naming("keyring tokens tls etcd")),
         ("0.8.0", "", naming("keyring tokens tls etcd")),
         ("0.8.0", "--server-side=false", f"--reuse-values {naming('tokens')}"),
+        ("0.9.0", "", naming("keyring tokens tls etcd")),
         # The old pods mount the generated secrets until they are replaced.
         ("0.8.0", "", "--set=tokens.existingSecret=other,tls.enabled=false,etcd.endpoints=other:2379"),
     ],
