@@ -65,6 +65,17 @@ def peak_bytes(node):
     return int(status.partition("VmHWM:")[2].split()[0]) << 10
 
 
+async def write(node, keys):
+    for at in range(0, len(keys), 200):
+        assert await RedisData.ask(node, 0, *(["SET", key, "v"] for key in keys[at : at + 200])) == ["+OK"] * 200
+
+
+async def count_copies(cluster, node, key):
+    """Unlike a read, this repairs nothing."""
+    page = await cluster.json(node, f"/cluster/explain/{key.decode()}")
+    return sum(replica["state"] == "value" for replica in page["replicas"])
+
+
 async def count_present(node, keys):
     parts = [keys[at : at + 200] for at in range(0, len(keys), 200)]
     return sum([(await RedisData.ask(node, 0, ["MGET", *part]))[0].count(b"v") for part in parts])
@@ -77,10 +88,13 @@ async def test_a_cache_full_of_the_longest_keys_keeps_to_the_formula_heals_and_r
     cluster = await start_cluster(4, *flags, "--evict-after", "5s", redis=True)
     first = cluster.nodes[0]
     keys = [(b"%d" % number).rjust(KEY_BYTES_MAX, b"k") for number in range(6000)]
-    for at in range(0, len(keys), 200):
-        assert await RedisData.ask(first, 0, *(["SET", key, "v"] for key in keys[at : at + 200])) == ["+OK"] * 200
+    await write(first, keys)
     present, newest = await count_present(first, keys), keys[-1000:]
     assert 4000 < present < len(keys)
+    # The read repair of the older keys has evicted copies of the newest, and one copy need not survive the kill.
+    await write(first, newest)
+    assert await count_present(first, newest) == len(newest)
+    assert min([await count_copies(cluster, first, key) for key in newest]) >= 2
 
     cluster.nodes.pop().kill()
     await cluster.wait_rings([node.id for node in cluster.nodes], WAIT_MAX_S)
