@@ -2,7 +2,7 @@
 
 The search goes level by level. Each sequence that passes leads to *situations*: one for each phase that its last action
 begins, and one when the cluster has settled. Only the first sequence that reaches a situation is continued, with each
-step that is possible there. It stands for all others that reach it (`Play.situation`).
+step that is possible there. It stands for all others that reach it (`Symmetry.situation`).
 
 Each sequence runs in a copy of the process, made by `os.fork`, so those that begin alike share that work.
 
@@ -86,7 +86,7 @@ def judge(play: Play, act: Callable[[], None]) -> Result:
     def finish() -> None:
         act()
         for moment in play.moments():
-            situations[moment] = play.situation(moment)
+            situations[moment] = play.symmetry.situation(moment)
         play.finish()
 
     return _attempt(play, finish)._replace(situations=situations)
@@ -159,7 +159,7 @@ class Search:
     def __init__(self, cluster: Cluster, share: Part = WHOLE, moments: Container[str] = MOMENTS) -> None:
         self._share = share
         self._moments = moments
-        self._root = _started(cluster).situation(SETTLED)
+        self._root = _started(cluster).symmetry.situation(SETTLED)
         self.branches = [Branch(Sequence(cluster), SETTLED, WHOLE, self._root)]
         """Those of the next level."""
         self._seen = {self._root} if share == WHOLE else set()

@@ -1,0 +1,47 @@
+"""Tells when a simulated cluster has settled, so that the operator takes the next action or the keys are judged."""
+
+from __future__ import annotations
+
+from zephyr.chaos.sim.operations.world import World
+from zephyr.ring.record import RingRecord
+
+
+def progress_of(world: World) -> list[object]:
+    """Return what changes while the cluster has not settled."""
+    return [
+        (node.view.version, node.rebalancing.transfers.progress, node.restore.pages_left)
+        for node in world.running().values()
+    ]
+
+
+def is_calm(world: World, record: RingRecord | None) -> bool:
+    """Return whether no timeout will change the ring. `record` is the newest."""
+    running = world.running()
+    if not running:
+        return True
+    if record is None or record.step != "settled" or not world.all_reach_etcd:
+        return False
+    if any(node.record is None or node.record.version != record.version for node in running.values()):
+        return False
+    if any(node.rebalancing.is_copying or node.readiness() for node in running.values()):
+        return False
+    away = set() if record.absence is None else set(record.absence.ids) - set(running)
+    is_awaited = record.absence is None or bool(away)
+    return is_awaited and set(record.ids) == (set(running) | away) - set(record.admin_commands.drained)
+
+
+def is_whole(world: World, record: RingRecord | None) -> bool:
+    """Return whether the cluster is calm, and no request has anything to wait for."""
+    is_passing = bool(world.loading or world.signalled)
+    return not is_passing and is_calm(world, record) and not _has_unconfirmed(world) and not _has_unheard(world)
+
+
+def _has_unconfirmed(world: World) -> bool:
+    """Return whether an owner has yet to reconnect to etcd. Requests wait for that, but not the short ones here."""
+    return any(node.ownership.state(world.instant(host)) == "unconfirmed" for host, node in world.running().items())
+
+
+def _has_unheard(world: World) -> bool:
+    """Return whether a node has yet to hear that an owner is back. Without etcd, only gossip tells it."""
+    rows = [row for node in world.running().values() for row in node.view.members]
+    return any(row.in_ring and row.gossip == "left" for row in rows)

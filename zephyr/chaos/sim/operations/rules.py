@@ -1,0 +1,107 @@
+"""The rules that a sequence must keep, beside those for keys (`zephyr.chaos.sim.operations.keys`).
+
+exited     a node exits that nobody has stopped
+stuck      a node has not exited by its drain timeout
+restless   the cluster does not settle
+unready    all nodes run, and they do not all become ready, in sync and confirmed members of one ring
+silent     a key was lost with its nodes, and no report of lost data has its slot, although the ring has survived
+alarmist   there is such a report, although no node was killed, ran out of time, missed a full stop, or lost its
+           place after it had saved
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from math import inf
+from typing import Final
+
+from zephyr.chaos.sim.loss_watch import SPREAD_S, LossWatch
+from zephyr.chaos.sim.operations.keys import ViolationError
+from zephyr.chaos.sim.operations.world import World
+from zephyr.protocol.model import NodeId
+from zephyr.ring.record import RingRecord
+
+EXIT_LATE_S: Final = 1.0
+
+
+class ExitJudge:
+    """Checks that only the nodes exit that were told to, and that they do so in time."""
+
+    def __init__(self, world: World) -> None:
+        self.has_order = False
+        """Whether `zephyr stop` was ever accepted."""
+        self.ever_paused: set[NodeId] = set()
+        """They may have missed their signal. A full stop takes them along, as it does a node whose join it undoes."""
+        self.resumed_s = -inf
+        self._world = world
+
+    def judge(self, node_id: NodeId) -> None:
+        """Look at one process. Raises ViolationError."""
+        world = self._world
+        simulated = world.nodes[node_id]
+        if node_id not in world.signalled and self._is_taken_along(node_id):
+            world.signalled[node_id] = world.now_s
+        if simulated.stopped:
+            if node_id not in world.signalled:
+                raise ViolationError(f"exited: {node_id} by itself: {simulated.stopped}")
+        elif node_id in world.signalled and node_id not in world.paused:
+            self._check_exit_time(node_id)
+
+    def _is_taken_along(self, node_id: NodeId) -> bool:
+        """Return whether a node stops without a signal of its own, because all do."""
+        node = self._world.node(node_id)
+        record = node.reconciler.record
+        may_lack_signal = node_id in self.ever_paused or record is None or record.place(node_id) is None
+        is_told = self.has_order or (may_lack_signal and record is not None and record.full_stop is not None)
+        return is_told and node._shutdown.has_begun  # noqa: SLF001
+
+    def _check_exit_time(self, node_id: NodeId) -> None:
+        """A node cannot exit while it is paused, so its time then counts from the end of the pause."""
+        world = self._world
+        since_s = max(world.signalled[node_id], self.resumed_s if node_id in self.ever_paused else -inf)
+        if world.now_s > since_s + world.settings.drain_timeout + EXIT_LATE_S:
+            raise ViolationError(f"stuck: {node_id} does not exit")
+
+
+def judge_loss_reports(world: World, watch: LossWatch, wait: Callable[[float], None]) -> None:
+    """Judge the reports of a cluster that has become whole. Raises ViolationError."""
+    if watch.to_report:
+        # The loss may have been found a moment ago. Until the report has spread, no node may rule it out.
+        for node in world.running().values():
+            status = node.status(world.instant()).data_loss
+            if status.is_assessed and not status.reports:
+                raise ViolationError(f"silent: {node.settings.id} says that no data was lost")
+        wait(SPREAD_S)
+    for node in world.running().values():
+        reports = node.status(world.instant()).data_loss.reports
+        if reports and not watch.lost_nodes:
+            raise ViolationError(f"alarmist: {reports[0].summary()}")
+    for node_id, key in watch.unreported():
+        raise ViolationError(f"silent: {node_id} does not report the loss of {key.decode()}")
+
+
+def must_serve(world: World, record: RingRecord | None) -> bool:
+    """Return whether a cluster that has settled with this record must answer reads."""
+    return _can_confirm(world, record) and not _is_check_held_up(world, record)
+
+
+def _can_confirm(world: World, record: RingRecord | None) -> bool:
+    """Return whether the nodes that run can confirm their ring: by etcd, or by a majority."""
+    if world.settings.etcd:
+        return world.all_reach_etcd
+    members = () if record is None else record.ids
+    return 2 * len(set(members) & set(world.running())) > len(members)
+
+
+def _is_check_held_up(world: World, record: RingRecord | None) -> bool:
+    """Return whether a restarted owner waits for a paused member, or for a dead one that is only suspected.
+
+    It does so to check its file, or to fetch its slots, and counts for no read until then.
+    """
+    is_member_paused = record is not None and not world.paused.isdisjoint(record.ids)
+    nodes = world.running().values()
+    suspects = {row.member.id for node in nodes for row in node.view.members if row.gossip == "suspect"}
+    is_member_silent = is_member_paused or not suspects.isdisjoint(world.down())
+    is_settled = record is not None and record.step == "settled"
+    is_fetching = is_settled and not all(node.rebalancing.is_done for node in nodes)
+    return is_member_silent and (is_fetching or any(node.restore.is_checking for node in nodes))
