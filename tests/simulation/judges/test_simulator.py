@@ -249,3 +249,23 @@ def test_a_seed_holds_and_gives_the_same_log_to_the_byte():
     assert first.simulation.log == second.simulation.log
     assert log_digest(first.simulation.log) != log_digest(first.simulation.log[:-1])
     assert first.simulation.now_s > FAULTS_S
+
+
+@pytest.mark.parametrize("corrects_after_s", [0.0, 1.0])
+def test_a_suspended_node_does_not_see_its_pause_and_goes_on_by_its_own_clock(corrects_after_s):
+    simulation = start_cluster(3, lease_ttl=3.0)
+    before = simulation.instant("n1")
+    simulation.suspend("n1", corrects_after_s)
+    simulation.wait(2)
+    simulation.resume("n1")
+    woken = simulation.instant("n1")
+    assert woken.monotonic_s == pytest.approx(before.monotonic_s)
+    assert woken.unix_ms == pytest.approx(before.unix_ms + (0 if corrects_after_s else 2000), abs=1, rel=0)
+    simulation.wait(5)  # Its timers must fire in time for its lease, which it must not believe to last longer.
+    assert simulation.instant("n1").unix_ms == simulation.instant().unix_ms
+    assert simulation.is_serving(["n1", "n2", "n3"])
+    assert not any("removed" in line for line in simulation.log)
+    simulation.cut_etcd("n1")
+    simulation.split("n1")
+    simulation.wait(3)
+    assert simulation.node("n1").ownership.state(simulation.instant("n1")) == "unconfirmed"

@@ -153,7 +153,9 @@ class Network(Scheduler):
         self.udp_blocked: dict[Name, bool] = {}
         """Hosts whose datagrams vanish in both directions. TCP still works."""
         self.clock_offsets_ms: dict[Name, int] = {}
-        """How far the wall clock of each host is ahead. The monotonic clocks are exact."""
+        """How far the wall clock of each host is ahead."""
+        self.monotonic_lags_s: dict[Name, float] = {}
+        """The time that the monotonic clock of each host has not counted, because it stood still."""
         self.set_path(Path())
 
     def set_path(self, path: Path) -> None:
@@ -163,7 +165,8 @@ class Network(Scheduler):
 
     def instant(self, host: Name = "") -> Instant:
         """Return both clocks as a host reads them, or the exact ones without a host."""
-        return Instant(self.now_s, EPOCH_UNIX_MS + int(self.now_s * 1000) + self.clock_offsets_ms.get(host, 0))
+        unix_ms = EPOCH_UNIX_MS + int(self.now_s * 1000) + self.clock_offsets_ms.get(host, 0)
+        return Instant(self.now_s - self.monotonic_lags_s.get(host, 0.0), unix_ms)
 
     # --- packets --------------------------------------------------------------------------------------
 
