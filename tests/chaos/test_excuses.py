@@ -10,16 +10,17 @@ from tools.releases import ROOT
 from zephyr.chaos.checks.excuses import (
     EXCEPTIONS,
     LIMITS,
+    UNREPORTED,
     CopyFact,
     Excuse,
     Fact,
-    ForgettingFact,
     LossFact,
     allows_anything,
     excuse_for,
     facts_of_copies,
     facts_of_unseen_copies,
     has_timed_out,
+    needs_report,
 )
 
 WITHOUT_A_ROW = {
@@ -29,6 +30,10 @@ WITHOUT_A_ROW = {
     },
     "a summary of other sections": {"what-you-can-run-into"},
     "known bugs, which no judge excuses": {"when-changes-and-faults-pile-up"},
+    "cases that no judge meets": {
+        "3-last-write-wins", "11-fresh-near-caches", "13-fresh-copies-in-python", "other-cases-without-protection",
+        "a-client-that-gives-up-during-bulk-work",
+    },
     "errors, delays and unknown outcomes": {
         "hard-limits", "when-etcd-is-down", "under-overload", "when-a-node-is-ready", "known-limitations",
         "conditions-that-fail-although-the-value-is-the-same", "unknown-outcomes", "delays-of-up-to-a-second",
@@ -38,7 +43,7 @@ WITHOUT_A_ROW = {
     "updates and messages": {"commands-that-divide-a-transaction", "an-owner-that-crashes-and-returns", "messages"},
     "cases of the rows WEAK_QUORUM and WRONG_CLOCK": {"in-a-network-partition", "2-convergence"},
 }  # fmt: skip
-OF_LOSSES = [*get_args(LossFact), *get_args(CopyFact), *get_args(ForgettingFact)]
+OF_LOSSES = [*get_args(LossFact), *get_args(CopyFact)]
 CASES = [set(facts) for count in range(len(OF_LOSSES) + 1) for facts in combinations(OF_LOSSES, count)]
 
 
@@ -58,21 +63,42 @@ def test_each_row_applies_to_its_own_facts_and_each_fact_is_in_a_row():
     for excuse in Excuse:
         assert {excuse_for(anomaly, excuse.value.facts) for anomaly in excuse.value.allows} == {excuse}
     all_facts = {fact for group in get_args(Fact) for fact in get_args(group)}
-    assert {fact for excuse in Excuse for fact in excuse.value.facts} == all_facts
+    assert set().union(*(excuse.value.facts for excuse in Excuse), *UNREPORTED) == all_facts
 
 
-def test_a_stop_without_a_kill_excuses_no_stale_value_unless_deletions_were_forgotten():
+def test_a_judge_supplies_each_fact():
+    modules = [path for path in (ROOT / "zephyr/chaos").rglob("*.py") if path.name != "excuses.py"]
+    source = "".join(path.read_text() for path in modules)
+    assert [fact for group in get_args(Fact) for fact in get_args(group) if f'"{fact}"' not in source] == []
+
+
+def test_a_fault_lets_reads_see_a_plain_write_twice_and_excuses_no_stale_value():
+    assert excuse_for("stale", ["fault"]) is excuse_for("stale", ["fault", "plain write"]) is None
+    assert excuse_for("repeat", ["fault"]) is None
+    assert excuse_for("repeat", ["fault", "plain write"]) is Excuse.WRITE_DURING_FAULT
+
+
+def test_no_copy_is_excused_without_a_fault_or_a_report():
+    faults = {*get_args(LossFact), "another copy lost", "second owner lost"}
     for facts in CASES:
-        if facts.isdisjoint(("owner lost", "deletions forgotten")):
-            assert excuse_for("stale", facts) is None, facts
+        for anomaly in ("miss", "stale"):
+            if excuse_for(anomaly, facts):
+                assert facts & faults
+                assert needs_report(anomaly, facts)
 
 
-def test_no_lost_owner_excuses_a_miss_while_most_owners_have_the_write_or_without_a_report():
+def test_a_stop_excuses_a_stale_value_only_if_it_was_missed_or_an_owner_was_lost():
     for facts in CASES:
-        if excuse := excuse_for("miss", facts):
-            assert excuse.value.demands_report
-            assert not facts.isdisjoint(("minority left", "no copy left"))
-            assert not facts.isdisjoint(get_args(LossFact))
+        if excuse_for("stale", facts):
+            assert "older copy left" in facts
+            assert facts & {"owner lost", "stop missed"} or facts >= {"file outdated", "another copy lost"}
+
+
+@pytest.mark.parametrize("fact", ["one replica", "second owner absent", "cache full", "clocks stood still"])
+def test_what_spares_a_stale_value_its_report_spares_no_miss_and_excuses_nothing(fact):
+    assert (needs_report("miss", ["place kept", fact]), needs_report("stale", ["place kept", fact])) == (True, False)
+    assert needs_report("stale", ["no witness", fact]) == (fact != "one replica")
+    assert excuse_for("stale", ["place kept", fact]) is None
 
 
 @pytest.mark.parametrize("owners", range(1, 8))

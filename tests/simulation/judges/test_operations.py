@@ -13,6 +13,8 @@ from zephyr.chaos.sim.operations.steps import CLUSTERS, NAMED, SETTLED, Step, pa
 from zephyr.chaos.sim.operations.world import World, settings_for
 from zephyr.config import Settings
 from zephyr.protocol.events import StateSpent
+from zephyr.replication.loss import audit
+from zephyr.replication.loss.log import LossLog
 from zephyr.replication.repair import restore, restore_evidence
 
 
@@ -39,7 +41,90 @@ def test_a_text_that_is_no_sequence_is_refused(text):
 @pytest.mark.parametrize("name", NAMED)
 def test_a_named_sequence_loses_nothing(name):
     result = played(name)
-    assert (result.failure, result.excuses) == ("", set())
+    if NAMED[name] in EXPECTED_FAILURES:
+        assert surprise(result.sequence, result.failure) == ""
+    else:
+        assert (result.failure, result.excuses) == ("", set())
+
+
+@pytest.mark.parametrize("text", ["3-no-etcd stop add", "3-no-etcd term-all add start-all"])
+def test_a_stranger_that_founds_a_cluster_excuses_only_the_writes_before_the_rings_meet(text):
+    play = Play(CLUSTERS["3-no-etcd"])
+    result = judge(play, lambda: play.play(parse_sequence(text).steps))
+    assert (result.failure, result.excuses) == ("", {Excuse.FOUNDER})
+    earlier = dict(play.watch.copies)
+    play.keys.write_round()
+    later = [key for key, copies in play.watch.copies.items() if copies is not earlier.get(key)]
+    assert later
+    assert not any(play.watch.excuse_miss(key) or play.watch.excuse_stale(key, b"1") for key in later)
+
+
+@pytest.mark.nightly
+def test_a_cluster_that_is_founded_when_nothing_is_left_of_the_last_one_need_not_report():
+    result = played("3-no-etcd kill:n1 kill:n2 kill:n3")
+    assert (result.failure, result.excuses - {Excuse.UNKNOWN_WRITE}) == ("", {Excuse.OWNERS_KILLED})
+
+
+def test_a_full_stop_without_state_folders_loses_everything_and_must_report_it(monkeypatch):
+    result = played("3-no-folder term-all")
+    assert (result.failure, result.excuses) == ("", {Excuse.OWNERS_KILLED})
+    monkeypatch.setattr(LossLog, "add", lambda *_: None)
+    assert played("3-no-folder term-all").failure.startswith("silent")
+
+
+@pytest.mark.nightly
+def test_it_is_red_if_a_drain_is_reported_as_a_loss(monkeypatch):
+    monkeypatch.setattr(audit, "judge", lambda *_, **__: "at-risk")
+    assert played("4 drain:n1").failure.startswith("alarmist")
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize(
+    ("text", "excuse"),
+    [
+        ("3-one-copy term:n1 pause:n2@switch term:n3@switch", Excuse.SOLE_OWNER_STOPS),
+        ("3-one-copy add term:n1@switch cut-etcd:n1@switch", Excuse.SOLE_OWNER_STOPS),
+        ("4-no-etcd kill:n1 term-all@copy+ start:n3 pause:n3 kill:n3 start:n2 start:n3", Excuse.SECOND_OWNER_LOST),
+        (
+            "3-no-etcd term:n2 pause:n3 drain:n1 stop@switch start:n2 resume term:n2@copy",
+            Excuse.STALE_AFTER_MISSED_STOP,
+        ),
+        ("3 add kill:n3@copy etcd-stop@copy kill:n1 pause:n4 etcd-start cut-etcd:n2@switch", Excuse.CUT_OFF_OWNER),
+        ("3-no-etcd term:n2 pause:n3 drain:n1 stop@switch start:n2 resume term:n2@copy", Excuse.MISSED_STOP),
+        ("3-one-copy pause:n1 resume pause:n1@switch", Excuse.UNCHECKED_OWNER),
+        ("3-no-etcd pause:n1 resume kill:n2 stop start-all term-all@checking+ start-all", Excuse.UNKNOWN_WRITE),
+        ("3-no-etcd suspend:n1 resume", Excuse.UNREPAIRED_OWNER),
+    ],
+    ids=lambda item: getattr(item, "name", item),
+)
+def test_a_stated_limit_passes_by_its_row(text, excuse):
+    result = played(text)
+    assert (result.failure, excuse in result.excuses) == ("", True)
+
+
+@pytest.mark.nightly
+def test_the_cluster_is_whole_although_all_its_members_are_drained():
+    steps = "term-all drain:n2@stopping kill:n1@switch drain:n3@stopping start:n1@stopping drain:n1@stopping pause:n1"
+    assert played(f"3-no-etcd {steps}").failure == ""
+
+
+@pytest.mark.parametrize(
+    ("steps", "held_up"), [("stop start-all pause:n3@fetching", {"n1", "n2"}), ("add pause:n3@copy", set())]
+)
+def test_reads_may_fail_beside_a_hung_member_only_at_a_restarted_owner_and_until_its_removal(steps, held_up):
+    play = Play(CLUSTERS["3"])
+    play.play(parse_sequence(f"3 {steps}").steps)
+    play._wait(1.0)
+    assert play.keys.held_up() == held_up
+    while play.record.owner_place("n3"):
+        play._wait(0.001)
+    assert play.keys.held_up() == set()
+
+
+def test_the_samples_suspend_nodes_and_the_search_does_not():
+    play = Play(CLUSTERS["3-no-folder"])
+    searched, sampled = ({step.action for step in play.choices(is_symmetric=it)} for it in (True, False))
+    assert sampled - searched == {"suspend", "suspend-late"}
 
 
 def test_an_expected_failure_covers_only_its_own_sequence_and_rule_and_fails_once_it_passes(monkeypatch):
@@ -86,7 +171,7 @@ def test_a_node_that_stops_during_a_join_sends_no_record_that_the_join_has_overt
 @pytest.mark.nightly
 def test_killing_all_owners_excuses_a_loss():
     result = played("3 etcd-stop kill:n1 kill:n2 kill:n3")
-    assert (result.failure, result.excuses) == ("", {Excuse.OWNERS_KILLED})
+    assert (result.failure, result.excuses - {Excuse.UNKNOWN_WRITE}) == ("", {Excuse.OWNERS_KILLED})
 
 
 @pytest.mark.nightly
@@ -110,7 +195,7 @@ def test_a_deletion_may_be_undone_if_all_owners_that_know_it_exit_before_their_h
 @pytest.mark.nightly
 def test_a_full_stop_before_a_dead_owners_writes_are_copied_reports_their_loss():
     result = played("3 cut-etcd:n1 kill:n2 term-all@copy+")
-    assert (result.failure, result.excuses) == ("", {Excuse.KILL_AND_RESTART})
+    assert (result.failure, result.excuses) == ("", {Excuse.OWNERS_KILLED, Excuse.KILL_AND_RESTART})
 
 
 @pytest.mark.nightly
@@ -125,6 +210,10 @@ def test_no_node_rules_a_loss_out_while_the_report_is_on_its_way():
     [
         pytest.param("3 add pause:n1@switch term:n2@switch+", id="a new owner rejects a recent write"),
         pytest.param("4 kill:n1 start:n1@copy pause:n2@copy", id="an empty owner fetches from a paused one"),
+        pytest.param(
+            "3 stop start:n1 start-all@loading pause:n3@checking drain:n3@checking stop start-all",
+            id="a restarted owner waits for a paused member that is being drained",
+        ),
         pytest.param("4 drain:n1 cut-etcd:n1@copy term:n2", id="only gossip tells of a return"),
     ],
 )
@@ -146,12 +235,6 @@ def test_a_paused_member_that_outlasts_a_handoff_costs_no_key(text):
     assert (result.failure, result.excuses - {Excuse.UNREPAIRED_OWNER}) == ("", set())
 
 
-@pytest.mark.nightly
-def test_a_node_that_has_missed_a_stop_and_hears_half_of_the_ring_excuses_a_loss():
-    result = played("3-one-copy pause:n3 kill:n2 cut-etcd:n1 term:n1 add start:n2 resume@copy")
-    assert (result.failure, Excuse.MISSED_STOP in result.excuses) == ("", True)
-
-
 def test_a_sole_owner_without_etcd_hands_off_behind_a_ring_change():
     result = played("3-one-copy cut-etcd:n1 add term:n1@copy")
     assert (result.failure, result.excuses) == ("", set())
@@ -168,7 +251,10 @@ def test_a_sole_owner_whose_heir_is_paused_loses_nothing_with_the_default_drain_
 @pytest.mark.nightly
 def test_no_stale_value_returns_after_a_pause_a_stop_and_a_kill():
     result = played("3 pause:n1 term-all kill:n2@copy")
-    assert (result.failure, result.excuses) == ("", {Excuse.KILL_AND_RESTART})
+    assert (result.failure, result.excuses - {Excuse.UNKNOWN_WRITE}) == (
+        "",
+        {Excuse.OWNERS_KILLED, Excuse.KILL_AND_RESTART},
+    )
 
 
 @pytest.mark.nightly

@@ -1,7 +1,8 @@
 """The exceptions of the manual that allow a miss or a stale value, as one table for all judges.
 
 A judge that meets a wrong answer collects *facts*, and asks this table. The first row whose facts all hold, and which
-allows that kind of answer, excuses it. Each row names the section of the manual that tells users of it.
+allows that kind of answer, excuses it. Each row names the section of the manual that tells users of it. If the answer
+is wrong because copies of a write are gone, the judge asks once for each copy, and each needs a row.
 
 A fact is something that the scenario did or saw. A simulated judge may also look at which node has stored or evicted
 which version. It never takes the product's word for a fact: neither its log of ghosts, nor its reports, nor its
@@ -12,7 +13,8 @@ deadlines. A judge that does not collect a fact is merely stricter than the manu
     the checks of a history's versions                       `zephyr.chaos.checks.facts`
     the checks of a history's values                         `zephyr.chaos.checks.troubles`
 
-A history has no reports of lost data, so only the judges of the first row can demand one.
+An excused answer must still lie in a slot that the cluster has reported, unless `UNREPORTED` says otherwise. A history
+has no reports of lost data, so only the judges of the first row can demand one.
 """
 
 from __future__ import annotations
@@ -28,39 +30,64 @@ EXIT_RESERVE_S: Final = 2.0
 LIMITS: Final = "docs/limits.md"
 EXCEPTIONS: Final = "docs/internals/exceptions.md"
 
-Anomaly: TypeAlias = Literal["miss", "stale"]
+Anomaly: TypeAlias = Literal["miss", "stale", "repeat"]
+"""In a *repeat*, reads see a write while it runs, then another value, and then that write again."""
 
-LossFact: TypeAlias = Literal["owner lost", "drain timeout ran out", "stop missed", "no owner stayed", "woke alone"]
-"""What has become of a node that had the key's last write, since all owners last had that write.
+LossFact: TypeAlias = Literal[
+    "owner lost", "drain timeout ran out", "stop missed", "no owner stayed", "woke alone", "sole owner stopped"
+]
+"""The fault by which one copy of the key's last write has gone.
 
-    owner lost              it was killed, was removed while paused or cut off, lost its file, or could not hand off
+    owner lost              its node was killed, was removed while unresponsive, lost its file, or could not hand off
     drain timeout ran out   that is why it could not hand off
-    stop missed             it saved without etcd, and a member that was paused or down meanwhile, and that hears
-                            half of the ring, has changed it
+    stop missed             it saved without etcd, and a member that has missed that, and does not wait, has changed
+                            the ring
     no owner stayed         it saved while etcd was down, no owner kept running, and another member has changed the ring
-    woke alone              it has a state folder, less than half of the ring was there after its long pause, and then
-                            a member was removed
+    woke alone              it has a state folder, and the key more than two owners. Less than half of the ring was
+                            there after its long pause, and then a member was removed
+    sole owner stopped      the cluster has one replica, and the node stopped during another change of the ring
 """
-CopyFact: TypeAlias = Literal["minority left", "no copy left", "copy in a file", "older copy left"]
-"""Which owners had the write after such a loss. The older copy is the one that the read has returned."""
-ForgettingFact: TypeAlias = Literal["deletions forgotten", "place kept", "no witness"]
+CopyFact: TypeAlias = Literal[
+    "copy in a file", "file outdated", "minority left", "no copy left", "another copy lost", "second owner lost",
+    "older copy left",
+]  # fmt: skip
+"""What else was true of that copy, or of the write, when no owner had it in memory any more.
+
+    copy in a file       the copy was saved, and has not been in memory since
+    file outdated        its node has lost its place since, or had stopped before the rest
+    minority left        too few owners had the write to confirm that file
+    no copy left         no owner had it in memory
+    another copy lost    one of its copies has gone by a fault
+    second owner lost    two owners were killed, or removed while unresponsive, and healing did not end in between
+    older copy left      a node had the value that the read has returned
+"""
+ForgettingFact: TypeAlias = Literal["deletions forgotten", "place kept", "no witness", "cut off from a loss"]
 """The scenario has deleted more keys than nodes remember, while an owner with an older copy was still unrepaired.
 
-That owner has kept its place. Or it was removed, and at its return no other owner has had the slot all the time, or
-another node that was removed has a value of the key too.
+    place kept            that owner has gone on with its place
+    no witness            it was removed. At its return, no other owner has had the slot all the time, or another node
+                          that was removed has a value of the key too
+    cut off from a loss   it was removed after a pause that began while half of the ring was silent, and two owners of
+                          the slot were lost
 """
 RequestFact: TypeAlias = Literal[
-    "weak quorum", "sloppy write", "w=1 write from a wrong clock", "unknown outcome", "version without its value",
-    "flush runs", "TTL ends during an update", "client gave up", "request delayed on its way", "local copy",
+    "weak quorum", "sloppy write", "plain write", "w=1 write from a wrong clock", "unknown outcome",
+    "version without its value", "flush runs",
 ]  # fmt: skip
-ClusterFact: TypeAlias = Literal[
-    "split brain", "evicted", "ring changes", "fault", "downtime below the skew", "cut off beyond the grace",
-    "client's clocks stopped", "URL leads to another cluster",
-]  # fmt: skip
-Fact: TypeAlias = LossFact | CopyFact | ForgettingFact | RequestFact | ClusterFact
+ClusterFact: TypeAlias = Literal["split brain", "founder", "evicted", "ring changes", "fault"]
+"""`founder`: the key was written before a ring that a stranger had founded, without etcd, met that of the members."""
+ReportFact: TypeAlias = Literal[
+    "nobody can know", "one replica", "second owner absent", "cache full", "clocks stood still"
+]
+"""These excuse nothing, and only say why no report can be expected.
+
+`nobody can know`: a new cluster was founded after the write, when no process and no file of its own was left.
+"""
+Fact: TypeAlias = LossFact | CopyFact | ForgettingFact | RequestFact | ClusterFact | ReportFact
 
 MISS: Final[tuple[Anomaly, ...]] = ("miss",)
 STALE: Final[tuple[Anomaly, ...]] = ("stale",)
+REPEAT: Final[tuple[Anomaly, ...]] = ("repeat",)
 BOTH: Final = MISS + STALE
 
 
@@ -72,64 +99,72 @@ class Limit(NamedTuple):
     """Its section on that page."""
     facts: tuple[Fact, ...]
     allows: tuple[Anomaly, ...]
-    demands_report: bool = False
-    """Whether the cluster must report the key's slot as lost or at risk."""
 
 
 class Excuse(enum.Enum):
     """The table, in the order in which its rows are tried."""
 
     SPLIT_BRAIN = Limit(LIMITS, "split-brain", ("split brain",), BOTH)
-    LONE_SLEEPER = Limit(
-        LIMITS, "when-most-nodes-die-during-a-pause", ("woke alone", "no copy left"), MISS, demands_report=True
-    )
+    FOUNDER = Limit(LIMITS, "a-new-cluster-beside-a-stopped-one", ("founder",), BOTH)
     EVICTED = Limit(LIMITS, "when-memory-is-full", ("evicted",), MISS)
+    UNKNOWN_WRITE = Limit(LIMITS, "after-an-unknown-outcome", ("version without its value",), MISS)
+    VANISHED_WRITE = Limit(LIMITS, "after-an-unknown-outcome", ("unknown outcome",), STALE)
+    LONE_SLEEPER = Limit(LIMITS, "when-most-nodes-die-during-a-pause", ("woke alone", "no copy left"), MISS)
     WRONG_CLOCK = Limit(EXCEPTIONS, "a-clock-that-no-peer-checks", ("w=1 write from a wrong clock",), BOTH)
 
-    LATE_HAND_OFF = Limit(
-        EXCEPTIONS, "1-write-survival", ("drain timeout ran out", "no copy left"), MISS, demands_report=True
-    )
-    OWNERS_KILLED = Limit(EXCEPTIONS, "1-write-survival", ("owner lost", "no copy left"), MISS, demands_report=True)
+    LATE_HAND_OFF = Limit(EXCEPTIONS, "1-write-survival", ("drain timeout ran out", "no copy left"), MISS)
+    OWNERS_KILLED = Limit(EXCEPTIONS, "1-write-survival", ("owner lost", "no copy left"), MISS)
+    SOLE_OWNER_STOPS = Limit(EXCEPTIONS, "1-write-survival", ("sole owner stopped", "no copy left"), MISS)
     SLOPPY_WRITE = Limit(EXCEPTIONS, "1-write-survival", ("sloppy write",), BOTH)
-    QUICK_RESTART = Limit(EXCEPTIONS, "3-last-write-wins", ("downtime below the skew",), BOTH)
     RING_CHANGE = Limit(EXCEPTIONS, "4-read-your-writes-and-monotonic-reads", ("ring changes",), BOTH)
     WEAK_QUORUM = Limit(EXCEPTIONS, "4-read-your-writes-and-monotonic-reads", ("weak quorum",), BOTH)
 
-    ONLY_STALE_OWNER = Limit(
-        EXCEPTIONS, "5-no-resurrection", ("owner lost", "no copy left", "older copy left"), STALE, demands_report=True
+    ONLY_STALE_OWNER = Limit(EXCEPTIONS, "5-no-resurrection", ("owner lost", "no copy left", "older copy left"), STALE)
+    STALE_BESIDE_OUTDATED_FILE = Limit(
+        EXCEPTIONS, "5-no-resurrection", ("file outdated", "another copy lost", "older copy left"), STALE
     )
-    UNREPAIRED_OWNER = Limit(
-        EXCEPTIONS, "5-no-resurrection", ("older copy left", "deletions forgotten", "place kept"), STALE
-    )
-    UNCHECKED_OWNER = Limit(
-        EXCEPTIONS, "5-no-resurrection", ("older copy left", "deletions forgotten", "no witness"), STALE
-    )
+    UNREPAIRED_OWNER = Limit(EXCEPTIONS, "5-no-resurrection", ("deletions forgotten", "place kept"), STALE)
+    UNCHECKED_OWNER = Limit(EXCEPTIONS, "5-no-resurrection", ("deletions forgotten", "no witness"), STALE)
+    CUT_OFF_OWNER = Limit(EXCEPTIONS, "5-no-resurrection", ("deletions forgotten", "cut off from a loss"), STALE)
 
     RUNNING_FLUSH = Limit(EXCEPTIONS, "7-complete-flushes", ("flush runs",), MISS)
-    MISSED_FLUSH = Limit(EXCEPTIONS, "7-complete-flushes", ("cut off beyond the grace",), STALE)
-    ENDING_TTL = Limit(EXCEPTIONS, "9-one-order-for-each-key", ("TTL ends during an update",), MISS)
-    WRITE_DURING_FAULT = Limit(EXCEPTIONS, "9-one-order-for-each-key", ("fault",), STALE)
+    WRITE_DURING_FAULT = Limit(EXCEPTIONS, "9-one-order-for-each-key", ("plain write", "fault"), REPEAT)
 
     KILL_AND_RESTART = Limit(
-        EXCEPTIONS, "10-saved-restarts", ("owner lost", "minority left", "copy in a file"), MISS, demands_report=True
+        EXCEPTIONS, "10-saved-restarts", ("copy in a file", "minority left", "another copy lost"), MISS
     )
-    MISSED_STOP = Limit(EXCEPTIONS, "10-saved-restarts", ("stop missed", "minority left"), MISS, demands_report=True)
-    STOP_WITHOUT_ETCD = Limit(
-        EXCEPTIONS, "10-saved-restarts", ("no owner stayed", "minority left"), MISS, demands_report=True
+    SECOND_OWNER_LOST = Limit(EXCEPTIONS, "10-saved-restarts", ("copy in a file", "second owner lost"), MISS)
+    STOP_WITHOUT_ETCD = Limit(EXCEPTIONS, "10-saved-restarts", ("no owner stayed", "no copy left"), MISS)
+    MISSED_STOP = Limit(EXCEPTIONS, "10-saved-restarts", ("stop missed", "no copy left"), MISS)
+    STALE_AFTER_MISSED_STOP = Limit(
+        EXCEPTIONS, "10-saved-restarts", ("stop missed", "no copy left", "older copy left"), STALE
     )
-
-    LOCAL_COPY = Limit(EXCEPTIONS, "11-fresh-near-caches", ("local copy",), BOTH)
-    FROZEN_CLIENT = Limit(EXCEPTIONS, "13-fresh-copies-in-python", ("client's clocks stopped",), BOTH)
-    MOVED_CLIENT = Limit(EXCEPTIONS, "13-fresh-copies-in-python", ("URL leads to another cluster",), BOTH)
-    UNKNOWN_WRITE = Limit(LIMITS, "after-an-unknown-outcome", ("version without its value",), MISS)
-    VANISHED_WRITE = Limit(LIMITS, "after-an-unknown-outcome", ("unknown outcome",), STALE)
-    ABANDONED_BULK_WORK = Limit(EXCEPTIONS, "a-client-that-gives-up-during-bulk-work", ("client gave up",), BOTH)
-    DELAYED_WRITE = Limit(EXCEPTIONS, "other-cases-without-protection", ("request delayed on its way",), BOTH)
 
     def __str__(self) -> str:
         """Return the row in words."""
         limit = self.value
         return f"{' or '.join(limit.allows)}: {', '.join(limit.facts)} ({limit.page}#{limit.anchor})"
+
+
+UNREPORTED: Final[dict[tuple[Fact, ...], tuple[Anomaly, ...]]] = {
+    ("evicted",): MISS,
+    ("version without its value",): MISS,
+    ("unknown outcome",): STALE,
+    ("split brain",): BOTH,
+    ("founder",): BOTH,
+    ("nobody can know",): BOTH,
+    ("one replica",): STALE,
+    ("place kept", "second owner absent"): STALE,
+    ("place kept", "cache full"): STALE,
+    ("place kept", "clocks stood still"): STALE,
+}
+"""The facts after which the wrong answer to a strict read needs no report."""
+
+
+def needs_report(anomaly: Anomaly, facts: Iterable[Fact]) -> bool:
+    """Return whether the cluster must report the slot of a wrong answer that the table excuses."""
+    known = frozenset(facts)
+    return not any(anomaly in anomalies and known.issuperset(needed) for needed, anomalies in UNREPORTED.items())
 
 
 def excuse_for(anomaly: Anomaly, facts: Iterable[Fact]) -> Excuse | None:

@@ -13,7 +13,6 @@ from itertools import count
 from math import inf
 
 from zephyr.chaos.checks.calls import Call, Step
-from zephyr.chaos.checks.excuses import Fact, allows_anything, excuse_for, facts_of_unseen_copies
 from zephyr.chaos.checks.facts import Facts
 from zephyr.chaos.checks.history import Fault, History, KeyFact
 from zephyr.chaos.checks.key_model import OK
@@ -32,7 +31,7 @@ MINORITY_HAS_ETCD = "minority has etcd"
 
 @dataclass(slots=True)
 class KeyTroubles:
-    """What may explain that one key has lost its value."""
+    """What may explain that one key has lost its value, by the rows of `zephyr.chaos.checks.excuses`."""
 
     evictions_s: list[float] | None
     """None: at any time."""
@@ -102,7 +101,7 @@ class Troubles:
         losses = [(at_s, node) for at_s, node in facts.losses if self._has_owned(node, key, at_s)]
         files = [item for item in self._lost_files if any(self._has_owned(node, key, item.at_s) for node in item.nodes)]
         return KeyTroubles(
-            [fact.at_s for fact in self._key_facts[key, "evicted"] if excuse_for("miss", ["evicted"])],
+            [fact.at_s for fact in self._key_facts[key, "evicted"]],
             _breaks(self.split_brains, facts.eras_of(losses)),
             self._drops(files),
             [self._write(fact.words, fact.at_s, fact.at_s) for fact in self._key_facts[key, "agreed"]],
@@ -110,8 +109,7 @@ class Troubles:
 
     def _drops(self, lost_files: list[Fault]) -> list[Call]:
         """Return a deletion for each owner's file that was lost while the other owners had the key in theirs."""
-        facts: set[Fact] = {"copy in a file", *facts_of_unseen_copies(1, self.run.replicas)}
-        return [*map(self._drop, lost_files)] if excuse_for("miss", facts) else []
+        return [*map(self._drop, lost_files)]
 
     def _has_owned(self, node: NodeId, key: str, at_s: float) -> bool:
         """Return whether any node has taken this one for an owner, from the last time that all were in sync on."""
@@ -129,5 +127,4 @@ class Troubles:
 
 
 def _breaks(split_brains: list[tuple[float, float]], eras_s: list[float]) -> list[tuple[float, float]]:
-    splits = split_brains if allows_anything(["split brain"]) else []
-    return sorted([*splits, *((at_s, at_s) for at_s in eras_s)])
+    return sorted([*split_brains, *((at_s, at_s) for at_s in eras_s)])

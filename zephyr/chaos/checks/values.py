@@ -32,7 +32,7 @@ from math import inf
 
 from zephyr.chaos.checks.calls import Call
 from zephyr.chaos.checks.checkers import check
-from zephyr.chaos.checks.excuses import Fact, excuse_for
+from zephyr.chaos.checks.excuses import REPEAT, STALE, Fact, excuse_for
 from zephyr.chaos.checks.history import History
 from zephyr.chaos.checks.periods import Periods
 from zephyr.chaos.checks.search import POSITIONS_MAX, Search, Stuck, Terms
@@ -105,8 +105,10 @@ class _Key:
         doubts: dict[Fact, bool] = {
             "unknown outcome": call.outcome == "info",
             "ring changes": troubles.ring_changes.touch(*period),
-            "fault": has_problems and call.is_plain_write,
+            "fault": has_problems,
+            "plain write": call.is_plain_write,
         }
+        facts = [fact for fact, holds in doubts.items() if holds]
         evicted_s = self.own.last_eviction_s(call.completed_s if call.outcome != "info" else inf)
         wrong_clocks_s = [from_s for from_s, until_s in troubles.wrong_clocks if until_s >= call.invoked_s]
         return Terms(
@@ -115,7 +117,7 @@ class _Key:
             self._over_s(call),
             may_miss=excuse_for("miss", flushes) is not None,
             evicted_s=-inf if call.steps == (("outlives",),) else evicted_s,
-            shows_early=not call.is_read and excuse_for("stale", filter(doubts.get, doubts)) is not None,
+            shows_early=not call.is_read and any(excuse_for(anomaly, facts) for anomaly in STALE + REPEAT),
             sees_early=is_required and has_problems and not call.is_plain_write and not call.is_flush,
             may_lose_tag=bool(call.tag) and self._is_disturbed(call),
             gives_tag=is_required and call.number in self._tags,

@@ -2,9 +2,9 @@
 
 - `none-revived`: no read returns a value that an acknowledged write or deletion has replaced.
 - `none-lost`: each key keeps its value.
-- `losses-reported`: all nodes report a loss that the manual allows only with a report.
+- `losses-reported`: all nodes report the slot of each wrong answer, and no slot that has lost no owner.
 
-`zephyr.chaos.checks.excuses` has the exceptions to the first two.
+`zephyr.chaos.checks.excuses` has the exceptions.
 """
 
 from __future__ import annotations
@@ -14,8 +14,8 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from zephyr.chaos.checks.verdicts import Verdict
-from zephyr.chaos.sim.copies import Copies
 from zephyr.chaos.sim.loss_watch import SPREAD_S, LossWatch
+from zephyr.chaos.sim.loss_watch.copies import Copies
 from zephyr.chaos.sim.recorded import RecordedSimulation
 from zephyr.chaos.values import around_threshold
 from zephyr.protocol.limits import memory_shares
@@ -55,8 +55,7 @@ class Ledger:
 
     def verdicts(self) -> list[Verdict]:
         """Return the results."""
-        reported = [self._reported.close()] if self._reported.judged else []
-        return [self._revived.close(), self._lost.close("each key was lost with its owners"), *reported]
+        return [self._revived.close(), self._lost.close("each key was lost with its owners"), self._reported.close()]
 
     def fill(self) -> None:
         """Give each key a new value at all its owners."""
@@ -80,7 +79,9 @@ class Ledger:
     def read_back(self, *, may_fail: bool = False) -> None:
         """Read each key, and judge the answers."""
         requests = [self._command(key, b"hget") if key in HASHES else ReadRequest(key) for key in KEYS]
-        for key, request, outcome in zip(KEYS, requests, self._ask(requests), strict=True):
+        with self.watch.reading():
+            outcomes = self._ask(requests)
+        for key, request, outcome in zip(KEYS, requests, outcomes, strict=True):
             if outcome.failure is not None:
                 assert may_fail, f"a read failed although enough owners run: {outcome.detail}"
                 continue
@@ -99,13 +100,14 @@ class Ledger:
             self._revived.add(text)
 
     def check_reports(self) -> None:
-        """Judge the reports of the keys that were lost since the last call. All nodes must be in sync."""
-        if self.watch.to_report:
+        """Judge the reports by the faults, and by the wrong answers since the last call. All nodes must be in sync."""
+        reports = self.watch.reports
+        if reports.due:
             self._simulation.wait(SPREAD_S)
-            self._reported.judged += len(self.watch.to_report)
-            for node_id, key in self.watch.unreported():
-                self._reported.add(f"{node_id} does not report the loss of {key.decode()}")
-            self.watch.to_report.clear()
+        self._reported.judged += 1 + len(reports.due)
+        for violation in (*reports.missing(), *reports.false()):
+            self._reported.add(violation)
+        reports.due.clear()
 
     def _value(self) -> bytes:
         self._count += 1

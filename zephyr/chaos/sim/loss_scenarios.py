@@ -5,6 +5,7 @@ that is harmless. Before each, keys are written to a bare majority of their owne
 
 - A harmless episode loses no key, and neither adds a report nor changes one.
 - A harmful episode loses only what `zephyr.chaos.checks.excuses` allows, and the slot of each lost key is in a report.
+- Each reported slot has lost an owner.
 - No key outlives a report that calls its slot lost.
 - If nodes are killed at once, the report has exactly the slots that lost all owners, or a majority.
 - All nodes have the same reports.
@@ -20,10 +21,10 @@ from itertools import count
 from operator import or_
 
 from zephyr.chaos.sim.cluster_scenarios import log_digest
-from zephyr.chaos.sim.copies import Copies
 from zephyr.chaos.sim.faults import PAUSES_S, SETTINGS
 from zephyr.chaos.sim.gossip_scenarios import Case, Result
 from zephyr.chaos.sim.loss_watch import SPREAD_S, LossWatch
+from zephyr.chaos.sim.loss_watch.copies import Copies
 from zephyr.chaos.sim.page_judge import PageJudge
 from zephyr.chaos.sim.simulator import Simulation
 from zephyr.config import SLOTS, Settings
@@ -119,6 +120,7 @@ class LossCluster:
             self.rng.shuffle(holders)
             for node_id in holders[ring.owners_per_slot // 2 + 1 :]:
                 nodes[node_id].node.store.drop_slot(slot, 2)
+            self.watch.note_write(Copies(key))  # Those owners never had it.
 
     def _outcome(self, ticket: Outcome | tuple[str, int]) -> Outcome | None:
         return ticket if isinstance(ticket, Outcome) else self.simulation.outcomes.get(ticket)
@@ -161,7 +163,7 @@ class LossCluster:
         simulation.cuts.clear()
         simulation.cuts.update({(a, b): True for a in self.ids for b in self.ids if (a in side) != (b in side)})
         simulation.cut_etcd(*([] if reaches_etcd else side))
-        self.watch.is_split |= 2 * len(simulation.cut_from_etcd) > len(self.ids)
+        self.watch.look()
 
     def stop(self, node_ids: list[NodeId]) -> None:
         """Stop these nodes gracefully, and wait for their exits."""
@@ -203,14 +205,16 @@ class LossRun(LossCluster):
         """Play the run, and return its figures. Raises AssertionError."""
         self.heal()
         self._play_harmless(3, ())
-        self.watch.note_settled()
         self.write_to_majorities()
         before = self.acknowledged()
         self._play(self._kill_at_once, self._random_faults, self._random_faults)
-        reports, lost = self.reports(), self.take_lost()
+        reports = self.reports()
+        with self.watch.reading():
+            lost = self.take_lost()
         for key in sorted(lost):
             assert self.watch.excuse_miss(key), f"{key!r} is lost against the guarantees"
             assert any(it.state_of(key_slot(key)) for it in reports), f"{key!r} is lost, unlike {_told(reports)}"
+        assert not (false := list(self.watch.reports.false())), f"a false report: {false[0]}"
         for key in sorted(before - lost):
             assert all(it.state_of(key_slot(key)) != "lost" for it in reports), f"{key!r} outlives {_told(reports)}"
         self._play_harmless(1, reports)

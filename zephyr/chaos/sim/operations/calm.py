@@ -19,7 +19,7 @@ def is_calm(world: World, record: RingRecord | None) -> bool:
     running = world.running()
     if not running:
         return True
-    if record is None or record.step != "settled" or not world.all_reach_etcd:
+    if record is None or record.step != "settled" or not world.all_reach_etcd or any(world.clock_offsets_ms.values()):
         return False
     if any(node.record is None or node.record.version != record.version for node in running.values()):
         return False
@@ -27,7 +27,12 @@ def is_calm(world: World, record: RingRecord | None) -> bool:
         return False
     away = set() if record.absence is None else set(record.absence.ids) - set(running)
     is_awaited = record.absence is None or bool(away)
-    return is_awaited and set(record.ids) == (set(running) | away) - set(record.admin_commands.drained)
+    present = set(running) | away
+    # If all are drained, the drains have no effect.
+    undrained = present.difference(record.admin_commands.drained)
+    return is_awaited and (
+        set(record.ids) == undrained if undrained else bool(record.ids) and present >= set(record.ids)
+    )
 
 
 def is_whole(world: World, record: RingRecord | None) -> bool:

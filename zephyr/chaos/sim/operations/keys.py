@@ -22,8 +22,8 @@ from itertools import count
 from typing import Final
 
 from zephyr.chaos.checks.excuses import Fact
-from zephyr.chaos.sim.copies import Copies
 from zephyr.chaos.sim.loss_watch import LossWatch
+from zephyr.chaos.sim.loss_watch.copies import Copies
 from zephyr.chaos.sim.operations.world import MISSED_BY, World, ring_of
 from zephyr.protocol.limits import memory_shares
 from zephyr.protocol.model import Failure, NodeId, Outcome, ReadRequest, Request, WriteRequest
@@ -187,13 +187,15 @@ class Keys:
         requests = [self._question(key) for key in keys]
         for request in requests:
             request.quorum = quorum
-        outcomes = self._ask(requests, timeout_s=WHOLE_TIMEOUT_S if is_whole else TIMEOUT_S)
+        held_up = self.held_up()
+        with self._watch.reading():
+            outcomes = self._ask(requests, timeout_s=WHOLE_TIMEOUT_S if is_whole else TIMEOUT_S)
         for key, request, outcome in zip(keys, requests, outcomes, strict=False):
             if outcome.failure is None:
                 self._judge(key, self._answer(key, request, outcome))
             elif is_whole:
                 raise ViolationError(f"unserved: {key.name.decode()} fails although all are ready: {outcome.detail}")
-            elif settled is not None and key.value is not None and not self._watch.is_split:
+            elif settled is not None and key.value is not None and held_up.isdisjoint(self._watch.owners(key.name)):
                 self.wrong_failure = self.wrong_failure or self._judge_failure(key, outcome.detail, settled)
 
     def _question(self, key: _Key) -> Request:
@@ -225,9 +227,9 @@ class Keys:
     def _judge_failure(self, key: _Key, detail: str, record: RingRecord) -> str:
         """After a full stop, an owner without a file counts for reads only when all others have sent it the slot."""
         copies, owners, running = self._watch.copies[key.name], self._watch.owners(key.name), self._world.running()
-        if "owner lost" in copies.facts:
-            return ""
         back = [item for item in owners if item in running]
+        if copies.has_lost_owner:
+            return ""
         waiting = self._world.started_empty if record.full_stop is not None and len(back) < len(owners) else set()
         if 2 * len(copies.holders.intersection(back) - waiting) > len(owners):
             return f"unserved: {key.name.decode()} fails although {', '.join(back)} run: {detail}"
@@ -236,6 +238,17 @@ class Keys:
         if is_awaited and absent and not any(item in detail for item in absent):
             return f"unnamed: {key.name.decode()} waits for {', '.join(absent)}: {detail}"
         return ""
+
+    def held_up(self) -> set[NodeId]:
+        """Return the nodes that have restarted, and wait for a hung member to check their files or fetch their slots.
+
+        A dead member looks hung while it is only suspected.
+        """
+        world, record = self._world, self._watch.record
+        rows = [row for node in world.running().values() for row in node.view.members]
+        hung = world.paused | {row.member.id for row in rows if row.gossip == "suspect"}.intersection(world.down())
+        is_waiting = record is not None and any(map(record.owner_place, hung))
+        return world.catching_up.intersection(world.running()) if is_waiting else set()
 
 
 def _hget(key: _Key) -> list[bytes]:

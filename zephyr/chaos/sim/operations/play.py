@@ -16,12 +16,13 @@ from typing import Final
 from zephyr.chaos.sim.loss_watch import LossWatch
 from zephyr.chaos.sim.operations.calm import is_calm, is_whole, progress_of
 from zephyr.chaos.sim.operations.keys import Keys, ViolationError
-from zephyr.chaos.sim.operations.rules import ExitJudge, judge_loss_reports, must_serve
+from zephyr.chaos.sim.operations.rules import ExitJudge, can_confirm, judge_loss_reports
 from zephyr.chaos.sim.operations.steps import (
     LASTING_PHASES,
     PATIENT_ACTIONS,
     SETTLED,
     STOPPING,
+    SUSPENSIONS,
     Cluster,
     Sequence,
     Step,
@@ -115,13 +116,11 @@ class Play:
         world, self._moment = self.world, moment
         world.record("operator", f"sees {moment}")
         self._release_s, self.sequence = inf, self.sequence.then(Step("nothing", moment=moment))
-        if moment == SETTLED:
-            self.watch.note_settled()
-        else:
+        if moment != SETTLED:
             world.hold(moment)
         if moment != STOPPING:  # It cannot be held, and would be over after the writes.
             world.missing.clear()
-            self.keys.read(self.record if moment == SETTLED and must_serve(world, self.record) else None)
+            self.keys.read(self.record if moment == SETTLED and can_confirm(world, self.record) else None)
             self.keys.write_round()
 
     def finish(self) -> None:
@@ -139,15 +138,17 @@ class Play:
         self.keys.read(is_whole=True, quorum="all")
         if self.keys.wrong_failure:
             raise ViolationError(self.keys.wrong_failure)
-        if len(self.watch.clusters) == 1:
-            judge_loss_reports(world, self.watch, self._wait)
+        judge_loss_reports(world, self.watch, self._wait)
         if self.page.failure:
             raise ViolationError(self.page.failure)
 
     # --- actions ----------------------------------------------------------------------------------------
 
     def choices(self, *, is_symmetric: bool = True) -> list[Step]:
-        """Return the steps that are possible now. With symmetry, one node stands for all that are in its state."""
+        """Return the steps that are possible now.
+
+        The search asks with symmetry: one node then stands for all that are in its state, and `pause` for all pauses.
+        """
         world, cluster, record = self.world, self.sequence.cluster, self.record
         down, running = world.down(), list(world.running())
         alive = [node_id for node_id in world.ids if node_id not in down]
@@ -164,6 +165,7 @@ class Play:
             "cut-etcd": [item for item in running if has_etcd and item not in world.cut_from_etcd],
             "pause": [item for item in running if not world.paused and item in serving],
         }
+        targets |= dict.fromkeys(() if is_symmetric else SUSPENSIONS, targets["pause"])
         steps = []
         for action, node_ids in targets.items():
             kinds = {self.symmetry.describe(item) if is_symmetric else item: item for item in reversed(node_ids)}
@@ -233,17 +235,18 @@ class Play:
                 world.cut_etcd(*world.cut_from_etcd, step.node_id)
             case "etcd-start":
                 world.restore_etcd()
-            case "pause":
-                self.watch.follow()
-                self._exits.ever_paused.add(step.node_id)
-                world.freeze(step.node_id)
             case "resume":
                 self._resume()
+            case "pause" | "suspend" | "suspend-late":
+                self.watch.follow()
+                self._exits.ever_paused.add(step.node_id)
+                world.freeze(step.node_id, SUSPENSIONS.get(step.action))
 
     def _resume(self) -> None:
         if self.world.paused:
             self._exits.resumed_s = self.world.now_s
         self.world.thaw()
+        self.watch.look()
 
     def objection(self, step: Step) -> str:
         """Return why the cluster refuses an admin command. Empty for any other action."""
@@ -261,10 +264,8 @@ class Play:
     def _wait(self, lasts_s: float) -> None:
         world = self.world
         world.wait(lasts_s)
-        clusters = len(self.watch.clusters)
         self.watch.look()
-        if 0 < clusters < len(self.watch.clusters) and not self.sequence.cluster.has_etcd:
-            self.watch.is_split |= world.started_empty.issuperset(world.running())  # A new node has started alone.
+        world.note_caught_up()
         for node_id, simulated in list(world.nodes.items()):
             self._exits.judge(node_id)
             if simulated.stopped:

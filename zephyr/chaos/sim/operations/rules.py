@@ -4,9 +4,8 @@ exited     a node exits that nobody has stopped
 stuck      a node has not exited by its drain timeout
 restless   the cluster does not settle
 unready    all nodes run, and they do not all become ready, in sync and confirmed members of one ring
-silent     a key was lost with its nodes, and no report of lost data has its slot, although the ring has survived
-alarmist   there is such a report, although no node was killed, ran out of time, missed a full stop, or lost its
-           place after it had saved
+silent     a read has given a wrong answer that needs a report of lost data, and a node does not report its slot
+alarmist   a report has a slot of which no owner was lost or removed, or had to give up data
 """
 
 from __future__ import annotations
@@ -65,43 +64,24 @@ class ExitJudge:
 
 def judge_loss_reports(world: World, watch: LossWatch, wait: Callable[[float], None]) -> None:
     """Judge the reports of a cluster that has become whole. Raises ViolationError."""
-    if watch.to_report:
+    if watch.reports.due:
         # The loss may have been found a moment ago. Until the report has spread, no node may rule it out.
-        for node in world.running().values():
-            status = node.status(world.instant()).data_loss
+        for host, node in world.running().items():
+            status = node.status(world.instant(host)).data_loss
             if status.is_assessed and not status.reports:
-                raise ViolationError(f"silent: {node.settings.id} says that no data was lost")
+                raise ViolationError(
+                    f"silent: {host} says that no data was lost, unlike {min(watch.reports.due).decode()}"
+                )
         wait(SPREAD_S)
-    for node in world.running().values():
-        reports = node.status(world.instant()).data_loss.reports
-        if reports and not watch.lost_nodes:
-            raise ViolationError(f"alarmist: {reports[0].summary()}")
-    for node_id, key in watch.unreported():
-        raise ViolationError(f"silent: {node_id} does not report the loss of {key.decode()}")
+    for missing in watch.reports.missing():
+        raise ViolationError(f"silent: {missing}")
+    for false in watch.reports.false():
+        raise ViolationError(f"alarmist: {false}")
 
 
-def must_serve(world: World, record: RingRecord | None) -> bool:
-    """Return whether a cluster that has settled with this record must answer reads."""
-    return _can_confirm(world, record) and not _is_check_held_up(world, record)
-
-
-def _can_confirm(world: World, record: RingRecord | None) -> bool:
-    """Return whether the nodes that run can confirm their ring: by etcd, or by a majority."""
+def can_confirm(world: World, record: RingRecord | None) -> bool:
+    """Return whether the nodes that run can confirm their ring, by etcd or by a majority. Only then must they serve."""
     if world.settings.etcd:
         return world.all_reach_etcd
     members = () if record is None else record.ids
     return 2 * len(set(members) & set(world.running())) > len(members)
-
-
-def _is_check_held_up(world: World, record: RingRecord | None) -> bool:
-    """Return whether a restarted owner waits for a paused member, or for a dead one that is only suspected.
-
-    It does so to check its file, or to fetch its slots, and counts for no read until then.
-    """
-    is_member_paused = record is not None and not world.paused.isdisjoint(record.ids)
-    nodes = world.running().values()
-    suspects = {row.member.id for node in nodes for row in node.view.members if row.gossip == "suspect"}
-    is_member_silent = is_member_paused or not suspects.isdisjoint(world.down())
-    is_settled = record is not None and record.step == "settled"
-    is_fetching = is_settled and not all(node.rebalancing.is_done for node in nodes)
-    return is_member_silent and (is_fetching or any(node.restore.is_checking for node in nodes))

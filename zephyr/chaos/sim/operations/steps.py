@@ -5,6 +5,9 @@ Without a moment, the cluster settles first. With `+`, the phase lasts until the
 
 Two actions are faults of one node. After `cut-etcd`, it does not reach etcd until `etcd-start`. After `pause`, it does
 not run until `resume`, and `term-all` passes it over, as on a machine that the operator cannot reach.
+
+`suspend` is a pause in which the machine's clocks stand still. Its wall clock is corrected at the `resume` or, after
+`suspend-late`, a second later.
 """
 
 from __future__ import annotations
@@ -13,7 +16,9 @@ from typing import Final, NamedTuple
 
 from zephyr.protocol.model import NodeId
 
-ACTIONS_ON_ONE: Final = ("term", "kill", "start", "drain", "cut-etcd", "pause")
+SUSPENSIONS: Final = {"suspend": 0.0, "suspend-late": 1.0}
+"""Action -> the time from the end of its pause until the wall clock is corrected."""
+ACTIONS_ON_ONE: Final = ("term", "kill", "start", "drain", "cut-etcd", "pause", *SUSPENSIONS)
 ACTIONS_ON_ALL: Final = ("term-all", "stop", "start-all", "add", "etcd-stop", "etcd-start", "resume", "nothing")
 PATIENT_ACTIONS: Final = ("term", "term-all", "stop")
 """The actions after which a node may wait for the end of a phase."""
@@ -38,14 +43,18 @@ class Cluster(NamedTuple):
     nodes: int
     has_etcd: bool
     replicas: int = 3
+    has_folders: bool = True
 
     def __str__(self) -> str:
         """Return its name."""
-        return str(self.nodes) + "-no-etcd" * (not self.has_etcd) + "-one-copy" * (self.replicas == 1)
+        traits = {"-no-etcd": not self.has_etcd, "-one-copy": self.replicas == 1, "-no-folder": not self.has_folders}
+        return str(self.nodes) + "".join(trait for trait, holds in traits.items() if holds)
 
 
 _REPLICATED: Final = [Cluster(count, has_etcd) for has_etcd in (True, False) for count in (3, 4)]
-CLUSTERS: Final = {str(item): item for item in (*_REPLICATED, Cluster(3, has_etcd=True, replicas=1))}
+_ONE_COPY: Final = Cluster(3, has_etcd=True, replicas=1)
+_DEFAULT: Final = Cluster(3, has_etcd=True, has_folders=False)
+CLUSTERS: Final = {str(item): item for item in (*_REPLICATED, _ONE_COPY, _DEFAULT)}
 
 
 class Step(NamedTuple):
@@ -118,5 +127,14 @@ NAMED: Final = {
     "pause-without-etcd": "3 etcd-stop pause:n1 term-all etcd-start resume",
     "removed-sleeper": "3-no-etcd pause:n1 term-all resume",
     "two-stops-without-etcd": "3 etcd-stop term:n2 term:n3@stopping",
+    "pause-of-one-in-four": "4 pause:n4 resume",
+    "pause-that-keeps-its-place": "4 etcd-stop pause:n3 resume",
+    "drains-during-a-pause": "4 pause:n1 drain:n2 drain:n3",
+    "rolling-restart": "3-no-folder term:n1 start:n1 term:n2 start:n2 term:n3 start:n3",
+    "rolling-restart-during-a-pause": "3-no-folder pause:n1 nothing term:n2 start:n2 term:n3 start:n3",
+    "suspended-and-removed": "3 suspend:n1 resume",
+    "suspended-and-corrected-late": "3 suspend-late:n1 resume",
+    "suspended-without-etcd": "3-no-etcd suspend:n1 nothing resume",
+    "suspended-without-a-folder": "3-no-folder suspend-late:n1 resume",
 }
-"""Sequences that must need no excuse. They are played at any depth."""
+"""Sequences that must need no excuse, unless they are expected to fail. They are played at any depth."""

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Hashable
 
-from zephyr.chaos.sim.copies import has_unchecked
 from zephyr.chaos.sim.loss_watch import LossWatch
+from zephyr.chaos.sim.loss_watch.copies import has_unchecked
 from zephyr.chaos.sim.operations.steps import LOADING, STOPPING
 from zephyr.chaos.sim.operations.world import World
 from zephyr.protocol.model import NodeId
@@ -34,8 +34,8 @@ class Symmetry:
         world, watch, record = self._world, self._watch, self._watch.record
         absence = None if record is None or record.absence is None else record.absence.is_full_stop
         nodes = tuple(sorted(map(self.describe, world.ids)))
-        is_weak = any(item.facts.issuperset(("owner lost", "minority left")) for item in watch.copies.values())
-        return moment, world.etcd_up, record and record.step, absence, nodes, is_weak, watch.is_split
+        keys = any(item.is_weak for item in watch.copies.values()), bool(watch.rivals.of_strangers)
+        return moment, world.etcd_up, record and record.step, absence, nodes, keys
 
     def describe(self, node_id: NodeId) -> str:
         """Return the state of a node in words."""

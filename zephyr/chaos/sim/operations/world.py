@@ -17,6 +17,7 @@ from itertools import combinations
 from typing import Any, Final
 
 from zephyr.chaos.sim.faults import SETTINGS
+from zephyr.chaos.sim.loss_watch.copies import has_unchecked
 from zephyr.chaos.sim.operations.steps import CHECKING, COPY, FETCHING, LOADING, STOPPING, SWITCH, Cluster
 from zephyr.chaos.sim.simulator import SimulatedNode, Simulation
 from zephyr.config import SLOTS, Settings
@@ -46,9 +47,9 @@ _PULLS: Final = (Operation.PULL, Operation.PULL_RANGES)
 def settings_for(cluster: Cluster) -> Settings:
     """Return settings with short waits, because idle time costs CPU. No sequence outlasts the restart grace."""
     settings = replace(
-        SETTINGS, redis="6379", memory=MEMORY_BYTES, packed_max=1, state_dir="state", restart_grace=FOREVER_S,
+        SETTINGS, redis="6379", memory=MEMORY_BYTES, packed_max=1, restart_grace=FOREVER_S,
         shutdown_delay=0.3, drain_timeout=6.0, lease_ttl=3.0, evict_after=1.0, unknown_timeout=4.0, etcd_timeout=1.0,
-        virtual_nodes=VIRTUAL_NODES, replicas=cluster.replicas,
+        virtual_nodes=VIRTUAL_NODES, replicas=cluster.replicas, state_dir="state" if cluster.has_folders else "",
     )  # fmt: skip
     seeds = tuple(f"n{number}:79" for number in range(1, cluster.nodes + 2))
     return settings if cluster.has_etcd else replace(settings, etcd=(), join=seeds)
@@ -85,6 +86,8 @@ class World(Simulation):
         """The phase that is held."""
         self.started_empty: set[NodeId] = set()
         """The nodes whose last start found no file."""
+        self.catching_up: set[NodeId] = set()
+        """The nodes that have started again, and have not been in sync since."""
         self._spared = ""
         self._withheld: list[Callable[[], None]] = []
         self._pages_asked: dict[NodeId, int] = {}
@@ -119,6 +122,14 @@ class World(Simulation):
             phases += [CHECKING] * node.restore.is_checking + [SWITCH] * (step == "switch")
         return phases + [STOPPING] * bool(self.signalled)
 
+    def note_caught_up(self) -> None:
+        """Follow the nodes that have started again."""
+        for node_id in [item for item in self.catching_up if self.is_running(item)]:
+            node = self.node(node_id)
+            is_busy = has_unchecked(node) or not node.rebalancing.is_done
+            if node.record is not None and node_id in node.record.holder_ids and not is_busy:
+                self.catching_up.remove(node_id)
+
     # --- what an operator does ------------------------------------------------------------------------
 
     def launch(self, node_id: NodeId) -> None:
@@ -134,6 +145,8 @@ class World(Simulation):
         elif node_id in self.loading:
             self.loading.remove(node_id)
             (self.started_empty.discard if node_id in self.files else self.started_empty.add)(node_id)
+            if node_id in self.hosts:
+                self.catching_up.add(node_id)
             self.start(node_id)
 
     def terminate(self, node_id: NodeId) -> None:
@@ -154,10 +167,13 @@ class World(Simulation):
         else:
             self.crash(node_id)
 
-    def freeze(self, node_id: NodeId) -> None:
-        """Pause a node until `thaw`."""
+    def freeze(self, node_id: NodeId, corrects_after_s: float | None = None) -> None:
+        """Pause a node until `thaw`. With `corrects_after_s`, its clocks stand still too."""
         self.paused.add(node_id)
-        self.stop(node_id)
+        if corrects_after_s is None:
+            self.stop(node_id)
+        else:
+            self.suspend(node_id, corrects_after_s)
 
     def thaw(self) -> None:
         """Resume the paused nodes."""

@@ -1,0 +1,81 @@
+"""Notices the rings that do not follow from each other: the sides of a split brain, and clusters that are founded anew.
+
+    fact              reaches the writes that were made
+    split brain       from the partition on, until all nodes have one ring again
+    founder           before a stranger founded a cluster, or before its ring met that of the members
+    nobody can know   in a cluster of which no process and no file was left when another was founded
+
+A *stranger* runs without etcd, and was never a member or has no state folder. It finds all members down.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from zephyr.chaos.checks.excuses import Fact
+from zephyr.chaos.sim.simulator import Simulation
+from zephyr.protocol.model import NodeId
+from zephyr.ring.record import RingRecord
+
+
+class RivalRings:
+    """The clusters of one simulation, each known by the time at which it was founded."""
+
+    def __init__(self, simulation: Simulation) -> None:
+        self.of_new_writes: set[Fact] = set()
+        self.of_strangers: set[int] = set()
+        self._simulation = simulation
+        self._known: set[int] = set()
+        self._in_use: set[int] = set()
+        self._members: set[NodeId] = set()
+        """All nodes that have ever had a place."""
+        self._last_clusters: dict[NodeId, int] = {}
+        """The cluster in which each node has last run, and so that of its file, unless the scenario has spoiled it."""
+
+    def note_spoiled_file(self, node_id: NodeId) -> None:
+        """Take note of a file from which no node can learn of its cluster."""
+        if not self._simulation.is_running(node_id):
+            self._last_clusters.pop(node_id, None)
+
+    def look(self, records: Mapping[NodeId, RingRecord]) -> list[tuple[int, Fact]]:
+        """Take the record of each node that is awake. Return each fact that reaches all writes so far of a cluster."""
+        in_use = {record.created_unix_ms for record in records.values()}
+        found: list[tuple[int, Fact]] = []
+        if self._known and not self._known.issuperset(in_use):
+            if len(in_use) == 1 and self._has_only_strangers():
+                self.of_strangers |= in_use
+            found += [(cluster, "nobody can know") for cluster in self._known - self._remembered()]
+        self._known |= in_use
+        if len(meeting := in_use | self._in_use) > 1 and meeting & self.of_strangers:
+            found += [(cluster, "founder") for cluster in self._known]
+        self._in_use = in_use or self._in_use
+        for host, record in records.items():
+            if self._simulation.is_running(host):
+                self._members.update(record.ids)
+                self._last_clusters[host] = record.created_unix_ms
+        self._follow_split(records)
+        return found
+
+    def _has_only_strangers(self) -> bool:
+        simulation = self._simulation
+        may_remember = self._members if simulation.settings.state_dir else ()
+        return not simulation.settings.etcd and not any(map(simulation.is_running, may_remember))
+
+    def _remembered(self) -> set[int]:
+        """Return the clusters of which a process or a file is left, even one that a running node has loaded."""
+        simulation = self._simulation
+        processes = [item for item in simulation.nodes.values() if not item.stopped]
+        with_files = {*simulation.files, *(item.host for item in processes if item.loaded_file)}
+        in_files = {cluster for host, cluster in self._last_clusters.items() if host in with_files}
+        return in_files | {item.node.record.created_unix_ms for item in processes if item.node.record is not None}
+
+    def _follow_split(self, records: Mapping[NodeId, RingRecord]) -> None:
+        simulation = self._simulation
+        if not simulation.cuts:
+            if len({record.version for record in records.values()}) == 1:
+                self.of_new_writes.clear()
+        elif not simulation.settings.etcd or any(map(self._has_only_a_minority_etcd, records.values())):
+            self.of_new_writes.add("split brain")
+
+    def _has_only_a_minority_etcd(self, record: RingRecord) -> bool:
+        return 2 * sum(item in self._simulation.cut_from_etcd for item in record.voters) > len(record.voters)

@@ -1,0 +1,313 @@
+"""Follows the ring and the processes of a simulation, and tells the copies of each watched key what has happened.
+
+A scenario calls `look` whenever time has passed, and `follow` after its writes. After `reading`, it asks for an excuse
+for each wrong answer, and at last has the `reports` judged.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+
+from zephyr.chaos.checks.excuses import Anomaly, Excuse, Fact, excuse_for, needs_report
+from zephyr.chaos.sim.loss_watch.copies import LOST, NO_CAUSE, OUTDATED, Cause, Copies, has_unchecked
+from zephyr.chaos.sim.loss_watch.lives import NO_OWNER_STAYED, STOP_MISSED, WOKE_ALONE, Life
+from zephyr.chaos.sim.loss_watch.old_values import OldValues
+from zephyr.chaos.sim.loss_watch.reports import Reports
+from zephyr.chaos.sim.loss_watch.rival_rings import RivalRings
+from zephyr.chaos.sim.simulator import Simulation
+from zephyr.node import Node
+from zephyr.protocol.model import NodeId
+from zephyr.ring.record import Place, RingRecord
+from zephyr.ring.ring import Ring, RingMember, build_ring
+from zephyr.ring.slots import key_slot
+
+
+def _ring_of(places: Iterable[Place], record: RingRecord) -> Ring:
+    members = [RingMember(place.id, place.weight, place.zone) for place in places]
+    return build_ring(members, record.config.replicas, record.config.virtual_nodes)
+
+
+class LossWatch:
+    """The copies of some keys in one simulation."""
+
+    def __init__(self, simulation: Simulation) -> None:
+        self.record: RingRecord | None = None
+        """The newest record that a node uses, or the last such."""
+        self.copies: dict[bytes, Copies] = {}
+        self.excuses: set[Excuse] = set()
+        """The rows that wrong answers have needed."""
+        self.reports = Reports(simulation)
+        self.rivals = RivalRings(simulation)
+        self._simulation = simulation
+        self._rings: tuple[Ring, ...] = (build_ring((), 1, 1),)
+        """Those of the record. The first is the one whose owners are read."""
+        self._out: dict[NodeId, RingRecord] = {}
+        """Each node that is out of the ring -> the last record that it had in use before."""
+        self._lives: dict[NodeId, Life] = {}
+        self._old_values: dict[bytes, OldValues] = {}
+        self._unhealed: dict[NodeId, tuple[Ring, ...]] = {}
+        """Each node that was killed, or removed while unresponsive, since the cluster last healed -> its rings."""
+        self._at_risk: set[int] = set()
+        """The slots that have ever lost two owners in that way."""
+        self._is_healed = self._is_reading = False
+        self._has_news = False
+        """Whether something has happened that the copies have yet to follow."""
+
+    # --- what the scenario does -------------------------------------------------------------------------
+
+    def note_write(self, copies: Copies) -> None:
+        """Take note of an acknowledged write. No earlier loss excuses anything for it."""
+        if last := self.copies.get(copies.key):
+            copies.earlier = last.earlier | {last.version: last.value}
+        copies.cluster = 0 if self.record is None else self.record.created_unix_ms
+        copies.facts |= self.rivals.of_new_writes
+        self.copies[copies.key] = copies
+        self._old_values.pop(copies.key, None)
+
+    def note_lost_file(self, node_id: NodeId) -> None:
+        """Take note of a node whose file the scenario has spoiled, or keeps away for too long."""
+        self.look()
+        self.rivals.note_spoiled_file(node_id)
+        self._lose(node_id, LOST)
+        self.follow()
+
+    @contextmanager
+    def forgetting(self) -> Iterator[None]:
+        """Enclose a mass deletion, and note the older values that nodes have had all the while."""
+        before = {key: copies.older_values(self._nodes()) for key, copies in self.copies.items()}
+        yield
+        for key, copies in self.copies.items():
+            for node_id, value in copies.older_values(self._nodes()).items() & before[key].items():
+                old = self._old_values.setdefault(key, OldValues())
+                (old.removed if self._is_out(node_id) else old.kept)[node_id] = value
+
+    @contextmanager
+    def reading(self) -> Iterator[None]:
+        """Enclose the reads that are judged next. No excuse ends meanwhile, because a repair may overtake an answer."""
+        self.follow()
+        self._is_reading = True
+        yield
+        self.follow()
+        self._is_reading, self._has_news = False, True
+
+    # --- verdicts ---------------------------------------------------------------------------------------
+
+    def excuse_miss(self, key: bytes, *more: Fact) -> set[Excuse]:
+        """Return the rows by which a key may be gone. `more` are the scenario's own facts."""
+        return self._excuse("miss", self.copies[key], set(more))
+
+    def excuse_stale(self, key: bytes, value: bytes) -> set[Excuse]:
+        """Return the rows by which a key may have this older value."""
+        copies, facts = self.copies[key], set(self._old_values.get(key, OldValues()).returned.get(value, ()))
+        if value in copies.older:
+            facts.add("older copy left")
+        if self._simulation.settings.replicas == 1:
+            facts.add("one replica")
+        return self._excuse("stale", copies, facts)
+
+    def _excuse(self, anomaly: Anomaly, copies: Copies, facts: set[Fact]) -> set[Excuse]:
+        """A row may excuse the whole answer. Otherwise, each copy that was missing in some lapse needs one."""
+        facts |= copies.facts
+        found: list[set[Excuse]] = []
+        for causes in ([NO_CAUSE], *copies.lapses):
+            rows = [row for cause in causes if (row := excuse_for(anomaly, facts | cause))]
+            found += [set(rows)] if len(rows) == len(causes) else []
+        excuses = min(found, key=lambda rows: (len(rows), sorted(row.name for row in rows)), default=set())
+        self.excuses |= excuses
+        if excuses and needs_report(anomaly, facts):
+            self.reports.due[copies.key] = copies.cluster
+        return excuses
+
+    # --- what the scenario sees -------------------------------------------------------------------------
+
+    def owners(self, key: bytes) -> tuple[NodeId, ...]:
+        """Return the owners whose data is read."""
+        return self._rings[0].owners(key_slot(key))
+
+    def follow(self) -> None:
+        """Look, and also note which nodes have each write."""
+        self._has_news = True
+        self.look()
+
+    def look(self) -> None:
+        """See what has happened since the last look."""
+        simulation = self._simulation
+        awake = {host: item.node for host, item in simulation.nodes.items() if item.resumes_s <= simulation.now_s}
+        records = {host: node.record for host, node in awake.items() if node.record is not None}
+        for cluster, fact in self.rivals.look(records):
+            self.reports.forget(cluster)
+            for copies in self.copies.values():
+                copies.facts |= {fact} if copies.cluster == cluster else set()
+        if records:
+            self._note_record(max(records.values(), key=lambda record: record.version))
+        for node_id, life in self._lives.items():
+            if not life.is_over:
+                life.look(self.record)
+                if life.process.stopped:
+                    self._note_end(node_id, life)
+        for node_id, process in simulation.nodes.items():
+            if node_id not in self._lives or self._lives[node_id].process is not process:
+                self._lives[node_id] = Life(simulation, process)
+        self._follow_old_values()
+        if self._has_news or not self._is_healed:
+            self._follow_copies()
+
+    def _see_copies(self) -> None:
+        """Note who has got a write. A node that is out of the ring gets none that counts."""
+        lives = self._lives.items()
+        nodes = {node_id: it.process.node for node_id, it in lives if not it.is_over and not self._is_out(node_id)}
+        for copies in self.copies.values():
+            copies.see(nodes)
+
+    def _is_out(self, node_id: NodeId) -> bool:
+        return node_id in self._out and self.record is not None and self.record.owner_place(node_id) is None
+
+    def _follow_copies(self) -> None:
+        nodes, in_sync = self._nodes(), self._in_sync()
+        members = () if self.record is None else self.record.ids
+        was_healed, self._is_healed = self._is_healed, bool(members) and in_sync.issuperset(members)
+        if not self._has_news and was_healed == self._is_healed:
+            return
+        self._has_news = False
+        self._see_copies()
+        for key, copies in self.copies.items():
+            copies.follow(nodes, self.owners(key), in_sync)
+        if self._is_healed and not (self._is_reading or self.rivals.of_new_writes):
+            self._unhealed.clear()
+            for copies in self.copies.values():
+                copies.heal(nodes)
+            for key, old in self._old_values.items():
+                old.keep_only(self.copies[key].older_values(nodes))
+
+    def _in_sync(self) -> set[NodeId]:
+        """Return the nodes that run in the newest ring, if that is settled, and have neither to fetch nor to drop."""
+        record = self.record
+        if record is None or record.step != "settled":
+            return set()
+        return {
+            host
+            for host, node in self._nodes().items()
+            if self._simulation.is_running(host)
+            and (node.record is not None and node.record.version == record.version)
+            and not (node.rebalancing.is_copying or has_unchecked(node) or node.rebalancing.transfers.drop.pending)
+        }
+
+    # --- processes --------------------------------------------------------------------------------------
+
+    def _note_end(self, node_id: NodeId, life: Life) -> None:
+        self._see_copies()
+        life.is_over, life.has_woken_alone, self._has_news = True, False, True
+        if (cause := life.cause_at_end()) is not None:
+            self._lose(node_id, cause, is_fatal=life.was_killed)
+        for copies in self.copies.values():
+            copies.end(node_id, life.stop if life.has_saved else None)
+        for old in self._old_values.values():
+            old.note_end(node_id)
+
+    def _lose(self, node_id: NodeId, cause: Cause, *, without_owner: Cause = NO_CAUSE, is_fatal: bool = False) -> None:
+        """Take note of a node whose copies no longer count. The keys whose owners are all down get a further cause."""
+        others = self._nodes().keys() - {node_id}
+        self._has_news = True
+        self.reports.allow(node_id, self._rings)
+        for key, copies in self.copies.items():
+            copies.lose(node_id, cause | without_owner if others.isdisjoint(self.owners(key)) else cause)
+        if is_fatal:
+            self._unhealed[node_id] = self._unhealed.get(node_id, ()) + self._rings
+            for copies in self.copies.values():
+                if self._has_lost_two_owners(copies.slot):
+                    copies.facts.add("second owner lost")
+                    self._at_risk.add(copies.slot)
+
+    def _has_lost_two_owners(self, slot: int) -> bool:
+        lost = self._unhealed.items()
+        return sum(any(node_id in ring.owners(slot) for ring in rings) for node_id, rings in lost) > 1
+
+    def _nodes(self) -> dict[NodeId, Node]:
+        """Return the nodes that run or are paused."""
+        return {host: item.node for host, item in self._simulation.nodes.items() if not item.stopped}
+
+    # --- the ring ---------------------------------------------------------------------------------------
+
+    def _note_record(self, record: RingRecord) -> None:
+        last = self.record
+        if last is not None and last.version == record.version:
+            return
+        self._see_copies()
+        if last is not None:
+            self._note_change(last, record)
+        former = () if record.former is None else (_ring_of(record.former.places, record),)
+        ring = _ring_of(record.places, record)
+        self.record, self._has_news = record, True
+        self._rings = (*former, ring) if record.step == "copy" else (ring, *former)
+        for node_id, known in list(self._out.items()):
+            if record.owner_place(node_id) not in (None, known.owner_place(node_id)):
+                self._note_return(node_id, record)
+        for node_id in self._unhealed:
+            if not self._simulation.is_running(node_id):  # It may get further slots before anybody knows.
+                self.reports.allow(node_id, self._rings)
+
+    def _note_change(self, last: RingRecord, record: RingRecord) -> None:
+        nodes, author = self._nodes(), self._lives.get(record.by)
+        may_be_outvoted = min(last.config.replicas, len(last.voters)) > 2
+        has_changed = (record.step, record.holder_ids) != (last.step, last.holder_ids)
+        for node_id, life in self._lives.items():
+            if life.has_woken_alone and may_be_outvoted and not set(last.voters).issubset(record.voters):
+                self._lose(node_id, WOKE_ALONE)
+            if node_id in last.holder_ids:
+                is_away = node_id not in nodes or has_unchecked(nodes[node_id])
+                if is_away and record.full_stop is not None and last.full_stop is None:
+                    self._lose(node_id, OUTDATED)
+                if has_changed and author is not None and life.was_missed_by(author, last.voters):
+                    self._lose(node_id, STOP_MISSED)
+            if last.owner_place(node_id) not in (None, record.owner_place(node_id)):
+                self._note_removal(node_id, life, last, record)
+
+    def _note_removal(self, node_id: NodeId, life: Life, last: RingRecord, record: RingRecord) -> None:
+        own = life.process.node.record
+        is_behind = own is not None and own.created_unix_ms == last.created_unix_ms and own.number < last.number
+        self._out[node_id] = own if own is not None and is_behind else last
+        if record.created_unix_ms != last.created_unix_ms:
+            self.reports.allow(node_id, self._rings)  # Nobody has removed it: its ring was replaced.
+        elif life.is_unresponsive:
+            self._lose(node_id, LOST, is_fatal=True)
+        elif node_id in last.holder_ids and (cause := life.cause_at_removal()) is not None:
+            self._lose(node_id, cause, without_owner=NO_OWNER_STAYED if life.has_saved_without_etcd else NO_CAUSE)
+        if node_id in record.holders.lost:
+            self.reports.allow(node_id, self._rings)
+        for old in self._old_values.values():
+            old.note_removal(node_id)
+        for other in self._lives.values() if not self._simulation.is_running(node_id) else ():
+            if other is not life and other.pause is not None:
+                other.pause.removed.add(node_id)
+
+    # --- older values -----------------------------------------------------------------------------------
+
+    def _note_return(self, node_id: NodeId, record: RingRecord) -> None:
+        """Decide which older values of a node that was removed have no witness against them."""
+        known, pause = self._out.pop(node_id), self._lives[node_id].pause
+        stayed = {place.id for place in record.places if place.since <= known.number}
+        before, ring = _ring_of(known.holders.places, known), _ring_of(record.places, record)
+        for key, old in self._old_values.items():
+            if node_id in old.removed:
+                slot = key_slot(key)
+                old.note_return(
+                    node_id,
+                    has_witness=bool(stayed.intersection(before.owners(slot), ring.owners(slot))),
+                    is_cut_off_from_loss=pause is not None and pause.is_like_a_cut and slot in self._at_risk,
+                )
+
+    def _follow_old_values(self) -> None:
+        simulation = self._simulation
+        for key, old in self._old_values.items():
+            for node_id in list(filter(simulation.is_running, old.kept)):
+                pause = self._lives[node_id].pause
+                owners = {owner for ring in self._rings for owner in ring.owners(key_slot(key))}
+                stores = [simulation.node(item).store for item in owners if simulation.is_running(item)]
+                holds: dict[Fact, bool] = {
+                    "second owner absent": len(stores) < len(owners) or bool(pause and pause.removed & owners),
+                    "cache full": any(store.evictions or store.is_nearly_full for store in stores),
+                    "clocks stood still": pause is not None and pause.stops_clocks,
+                }
+                awake_s = simulation.now_s - (0.0 if pause is None else pause.ended_s)
+                old.note_running(node_id, [fact for fact in holds if holds[fact]], awake_s)
