@@ -150,6 +150,17 @@ def test_each_problem_is_one_sentence(changes, problem):
     assert (document["healthy"], document["problems"]) == (False, [problem])
 
 
+@pytest.mark.parametrize("step", ["copy", "switch"])
+def test_a_ring_that_is_changing_is_a_problem_although_no_node_has_slots_to_copy(step):
+    nodes = [said(name) for name in NAMES]
+    for node in nodes:
+        node["views"]["ring"]["step"] = step
+    document = health_page("n1", nodes, [])
+    assert (document["healthy"], document["problems"]) == (False, [f"the ring is still changing, at the step {step}"])
+    nodes[2]["info"]["slots_pending"] = 40
+    assert health_page("n1", nodes, [])["problems"] == ["n3 still has 40 slots to copy"]
+
+
 def test_a_problem_that_several_nodes_report_is_listed_once():
     document = health_page("n1", [said(name, doubts=[("n4", "gossip says dead")]) for name in NAMES], [])
     assert document["problems"] == ["n4: gossip says dead"]

@@ -33,7 +33,7 @@ class Symptom(NamedTuple):
     """One sentence, and the members that it is about."""
 
     code: str
-    """That of the finding which shows it, if no cause explains it. Empty if a rule always does."""
+    """That of the finding which shows it, if no cause explains it. Empty if a rule always does, or it is no fault."""
     nodes: Sequence[NodeId]
     text: str
     evidence: str = ""
@@ -119,6 +119,10 @@ class Symptoms:
             if (theirs := ring_of(views)) != mine:
                 both = f" has {_named(theirs, mine)}, {self._name(own_id)} has {_named(mine, theirs)}"
                 yield self._about("rings-differ", node_id, both)
+        step = self._survey.own["ring"]["step"]
+        is_explained = any(info["slots_pending"] for info in self._survey.infos.values())
+        if step in ("copy", "switch") and not is_explained:  # Until it settles, one more death can cost a quorum.
+            yield Symptom("", (), f"the ring is still changing, at the step {step}")
 
     def _of_members(self) -> Iterator[Symptom]:
         """Yield one sentence for each member that any node disputes, preferring this node's own reason."""
