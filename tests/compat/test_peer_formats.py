@@ -34,7 +34,7 @@ from zephyr.redis.draft import Draft
 from zephyr.redis.dumps import LEND, RESTORE_TYPED, dump, lend
 from zephyr.redis.replies import Error, pack_reply
 from zephyr.replication.flush_versions import clock_in, clock_questions
-from zephyr.replication.loss.grades import COMPLETE, EMPTY, PARTIAL, SAVED, THINNED, THINNING
+from zephyr.replication.loss.grades import COMPLETE, EMPTY, PARTIAL, SAVED, THINNED, THINNING, proof_of
 from zephyr.resources.slices import at_once
 from zephyr.ring.ring import RingMember, build_ring
 from zephyr.store.entry import UnpackedEntry
@@ -281,7 +281,12 @@ VERSION_9 = {
         op.UpdateOutcome("", "", None, VERSION, False, 2, 3, (), pack_reply(["OK"])),
     ),
 }
-VERSION_10 = {}
+VERSION_10 = {
+    "ranges with spreads": (
+        op.PullRanges(SLOT.to_bytes(8) + bytes(12), b"", has_room=True, lists_all=False, wants_grades=True),
+        op.RangePage(b"", 2, bytes(16), b"", False, bytes([proof_of(COMPLETE, 3), proof_of(SAVED, 7)]), LOSS),
+    ),
+}
 BY_VERSION = {
     1: VERSION_1, 2: VERSION_2, 3: VERSION_3, 4: VERSION_4, 5: VERSION_5, 6: VERSION_6, 7: VERSION_7, 8: VERSION_8,
     9: VERSION_9, 10: VERSION_10,

@@ -2,6 +2,9 @@
 
 from pathlib import Path
 
+from msgspec.msgpack import decode, encode
+from msgspec.structs import replace
+
 from zephyr.config import SLOTS, Settings
 from zephyr.protocol.events import Departure
 from zephyr.protocol.keys import DatabaseKey
@@ -59,3 +62,8 @@ def test_this_release_adds_only_a_block_that_earlier_ones_skip():
     at, block_bytes = len(golden) - 17, 17 + 2 + SLOTS // 8
     assert file[:at] + file[at + block_bytes :] == golden
     assert (file[at], file[at + 17 : at + block_bytes]) == (5, b"\0\0" + b"\xff" * (SLOTS // 8))
+
+
+def test_the_header_of_cluster_version_10_adds_two_fields():
+    header = replace(DEPARTURE, proofs=b"\x1d", gone=("n3",))
+    assert decode(encode(header)) == {**decode(encode(DEPARTURE)), "proofs": b"\x1d", "gone": ["n3"]}

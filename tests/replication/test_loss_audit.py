@@ -1,15 +1,15 @@
-"""A node vouches for a copy only if it has owned it without a break."""
+"""A node vouches for a copy only if it has owned it without a break. The grades here have no spreads."""
 
 import pytest
 
 from tests.support.replication.replicas import StoreNode, at, ring
-from zephyr.protocol.features import LOSS_REPORTS
+from zephyr.protocol.features import SPREADS
 from zephyr.replication.loss.grades import COMPLETE, THINNED, THINNING
 from zephyr.ring.absence import Absence, MemberGeneration
 from zephyr.ring.record import Place, ReplicationConfig, first_record
 
 PLACES = [Place(node_id, 1.0, "", 0) for node_id in ("n1", "n2", "n3")]
-FIRST = first_record(1000, PLACES, ReplicationConfig(3, 64), "n2", "first", cluster_version=LOSS_REPORTS)
+FIRST = first_record(1000, PLACES, ReplicationConfig(3, 64), "n2", "first", cluster_version=SPREADS - 1)
 SLOT, EPOCH = 0, 7
 
 

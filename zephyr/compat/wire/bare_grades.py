@@ -33,9 +33,10 @@ class BareGradeRules:
         self._copies = copies
         self._write_quorum = write_quorum
 
-    def doubt_copies(self, unheard: Collection[NodeId]) -> None:
-        """Note that the holders have become fewer, although the hand-over has not heard these owners."""
-        self._copies.leave_out(unheard)
+    def doubt_copies(self, unheard: Collection[NodeId], earlier: Ring, holders: Ring) -> None:
+        """Doubt this node's copies if the holders become fewer, although the hand-over has not heard these owners."""
+        if unheard and holders.owners_per_slot < earlier.owners_per_slot:
+            self._copies.leave_out(unheard)
 
     def hides_loss(self, last: RingRecord, record: RingRecord, earlier: Ring, holders: Ring) -> bool:
         """Return whether a record is a full stop that hides lost owners. It leaves `holders` of the `earlier` ones.
@@ -55,8 +56,10 @@ class BareGradeRules:
             return []
         return [slot for slot in holders.slots_of(self._id) if not unheard.isdisjoint(holders.owners(slot))]
 
-    def take_over(self, last: RingRecord, holders: Ring, owned: set[int]) -> list[int]:
-        """Follow the takeover of a ring. Return the slots to judge although rebalancing does not fetch them."""
+    def follow_takeover(self, last: RingRecord, record: RingRecord, holders: Ring, owned: set[int]) -> list[int]:
+        """If a record replaces all members, return the slots to judge although rebalancing does not fetch them."""
+        if record.former is not None or not set(last.ids).isdisjoint(record.ids):
+            return []
         self.deserted = holders
         self._was_removed = last.owner_place(self._id) is None
         return [slot for slot in owned if self._copies.is_audited(slot)]

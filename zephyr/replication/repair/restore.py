@@ -267,6 +267,7 @@ class Restore:
                 dropped.add(key)
             elif evidence in (NOTHING, STAYED_WITHOUT):
                 self.unconfirmed += 1
+                self._rebalancing.audit.copies.drop_saved_value(saved.slot)
                 dropped.add(key)
                 self._transfers.remember(saved.slot, key, version, now)
                 if evidence == STAYED_WITHOUT:  # A majority may have acknowledged it, which the loss audit must know.

@@ -24,21 +24,11 @@ EXPECTED_FAILURES: Final[dict[str, str]] = {
     "4 pause:n1 drain:n2 term:n3@switch+": "silent",
     "3 cut-etcd:n1 pause:n2 etcd-start drain:n1@copy add kill:n3 etcd-stop@switch": "silent",
     "4 pause:n1 kill:n4 start:n4@switch add term:n2@copy+ drain:n5 kill:n3@switch": "silent",
-    "4 pause:n3 kill:n3 pause:n2 drain:n4 add@switch cut-etcd:n4@switch term:n1@copy+": "silent",
     # A node whose clocks have stood still notices no pause, so it checks none of its values after its removal.
     "3 suspend:n1 resume": "revived",
     "3 suspend-late:n1 resume": "revived",
     "3-no-etcd suspend:n1 nothing resume": "revived",
     "3-no-folder suspend-late:n1 resume": "revived",
-    # A joining node takes the ring over during `copy`, and its audit misses the writes that only the others had.
-    "3 kill:n2 kill:n1 start-all etcd-stop@copy kill:n2 pause:n3 etcd-start": "silent",
-    "3-no-etcd kill:n2 start:n2 term:n3@copy+ term:n1@copy+ stop start-all kill:n3@switch": "silent",
-    # An owner that was killed saves before it has fetched its slots, and no audit misses the writes that it had.
-    "4 stop start:n4 kill:n4 start-all term-all@fetching+ start-all term:n2@checking": "silent",
-    "4-no-etcd stop add@stopping kill:n3@stopping start:n3@stopping start-all term:n4@copy term-all@copy+": "silent",
-    # An owner drops a value that no second file confirms, and all stop again before any audit has judged its slot. The
-    # new files count as complete, so the loss is never reported.
-    "3-no-etcd stop add@stopping kill:n2@stopping term:n4 start-all term-all@copy+ start-all": "silent",
     # A node that returns from a handoff that ran out of time reports only a part of what is lost.
     "3-one-copy term:n2 term:n3@stopping pause:n1@copy kill:n1 etcd-stop start:n3 etcd-start@loading": "silent",
     # Without etcd, nodes that start empty join the old ring of a member that has slept through its removal.

@@ -1,0 +1,177 @@
+"""A copy carries its proof: a smaller ring or a restart improves neither its grade nor its spread."""
+
+import pytest
+
+from tests.support.replication.replicas import StoreNode, at, ring
+from zephyr.config import SLOTS
+from zephyr.protocol.features import SPREADS
+from zephyr.replication.loss.grades import COMPLETE, EMPTY, PARTIAL, SAVED, THINNED, proof_of
+from zephyr.ring.absence import Absence, MemberGeneration
+from zephyr.ring.record import Place, ReplicationConfig, first_record
+
+SLOT, EPOCH = 0, 7
+
+
+def places(*ids):
+    return [Place(node_id, 1.0, "", 0) for node_id in ids]
+
+
+def first(*ids, replicas=3, version=SPREADS):
+    return first_record(1000, places(*ids), ReplicationConfig(replicas, 64), "n2", "first", cluster_version=version)
+
+
+class Owner:
+    """The audit of n1, which follows ring records and judges one slot."""
+
+    def __init__(self, record, *, is_complete=True):
+        self.node = StoreNode("n1")
+        self.audit = self.node.rebalancing.audit
+        self.copies = self.audit.copies
+        self.follow(record)
+        if is_complete:
+            self.copies.complete([SLOT], (), at(0).unix_ms)
+
+    def follow(self, record):
+        replicas, self.record = record.config.replicas, record
+        former = record.former and ring(*[place.id for place in record.former.places], replicas=replicas)
+        self.audit.ring_changed(record, ring(*record.ids, replicas=replicas), former, EPOCH, at(1))
+
+    def judge(self, unfinished=(), **proofs):
+        self.audit.begin([SLOT], is_hand_over=True)
+        for source, proof in proofs.items():
+            self.audit.take_grades(source, self.record.version, {SLOT: proof}, at(1))
+        self.audit.end({SLOT})
+        self.audit.poll(set(unfinished), at(1))
+        return self.findings
+
+    def load(self, proofs):
+        self.node.rebalancing.resume([SLOT])
+        self.copies.recall(proofs)
+        self.copies.follow_file(is_intact=True)
+
+    @property
+    def findings(self):
+        return [(report.nodes, report.state_of(SLOT)) for report in self.audit.log.reports]
+
+
+def full_stop(record):
+    lives = tuple(MemberGeneration(node_id, EPOCH) for node_id in record.holder_ids)
+    return record.with_absence("n2", "full stop", Absence(lives, 300.0))
+
+
+@pytest.mark.parametrize(
+    ("own", "other", "is_intact"),
+    [
+        ((COMPLETE, 3), (COMPLETE, 3), True),
+        ((COMPLETE, 3), (SAVED, 3), False),
+        ((THINNED, 2), (SAVED, 3), False),
+        ((THINNED, 2), (SAVED, 2), True),
+        ((COMPLETE, 2), (SAVED, 3), True),
+        ((COMPLETE, 3), (SAVED, 2), False),
+        ((COMPLETE, 2), (EMPTY, 3), True),
+    ],
+)
+def test_owners_that_a_spread_implies_and_the_ring_lacks_count_as_empty(own, other, is_intact):
+    owner = Owner(first("n1", "n2"), is_complete=False)
+    owner.load(bytes([proof_of(*own)]))
+    assert (owner.judge(n2=proof_of(*other)) == []) == is_intact
+    assert owner.copies.proof(SLOT) == proof_of(COMPLETE, 2), "one loss is reported once"
+
+
+def test_a_full_stop_during_a_hand_over_reports_nothing_and_keeps_the_spread():
+    owner = Owner(first("n1", "n2", "n3"))
+    owner.follow(owner.record.next("n2", "removed", lost=["n3"]))
+    owner.audit.begin([SLOT], is_hand_over=True)
+    owner.follow(full_stop(owner.record))
+    assert (owner.findings, owner.audit.former_holders.gone) == ([], ("n3",))
+    assert owner.copies.for_file([SLOT]) == bytes([proof_of(COMPLETE, 3)])
+
+
+def test_a_larger_ring_raises_the_spread_once_the_smaller_one_takes_no_writes():
+    owner = Owner(first("n1", "n2"))
+    owner.follow(owner.record.next("n2", "joined", put=places("n3")))
+    assert owner.copies.spread(SLOT) == 2
+    owner.follow(owner.record.advance("n2").advance("n2"))
+    assert owner.copies.spread(SLOT) == 3
+
+
+@pytest.mark.parametrize("end", ["comparison", "turnover"])
+def test_a_hand_over_that_has_not_heard_an_owner_keeps_the_spread_for_a_while(end, monkeypatch):
+    owner = Owner(first("n1", "n2", "n3"))
+    owner.follow(owner.record.next("n1", "removed", lost=["n3"]))
+    assert owner.judge() == []
+    owner.follow(owner.record.advance("n1").advance("n1"))
+    assert (owner.copies.proof(SLOT), owner.audit.to_compare) == (proof_of(COMPLETE, 3), {"n2"})
+    if end == "comparison":
+        owner.copies.caught_up_with("n2")
+    else:
+        monkeypatch.setattr(type(owner.node.store), "evictions", 1)
+    assert owner.copies.proof(SLOT) == proof_of(COMPLETE, 2)
+
+
+def test_a_removed_node_keeps_its_grade_only_in_the_ring_that_it_has_left():
+    owner = Owner(first("n1", "n2", "n3"))
+    removed = owner.record.next("n2", "removed", lost=["n1"])
+    owner.follow(removed)
+    assert owner.copies.grade(SLOT) == THINNED
+    owner.follow(removed.advance("n2"))
+    assert owner.copies.grade(SLOT) == PARTIAL
+
+
+def test_a_ring_that_shrinks_without_a_hand_over_has_its_slots_judged():
+    owner = Owner(first("n1", "n2", "n3"))
+    rebalancing = owner.node.rebalancing
+    for record in (owner.record, owner.record.next("n1", "taken over", lost=["n1", "n2", "n3"], put=places("n1"))):
+        owner.follow(record)
+        rebalancing.ring_changed(ring(*record.ids), record.version, at(1))
+        while rebalancing.is_scanning:
+            rebalancing.poll((), at(1))
+    assert SLOT in owner.audit.unjudged
+
+
+@pytest.mark.parametrize(("is_gone", "findings"), [(False, []), (True, [(("n1", "n2"), "at-risk")])])
+def test_a_source_that_goes_before_a_large_collection_has_arrived_counts_as_empty(is_gone, findings):
+    owner = Owner(first("n1", "n2"), is_complete=False)
+    owner.judge([SLOT], n2=proof_of(COMPLETE, 2))
+    if is_gone:
+        owner.follow(owner.record.next("n1", "removed", lost=["n2"]))
+    owner.audit.resume()
+    owner.audit.poll(set(), at(2))
+    assert owner.findings == findings
+
+
+def test_a_slot_that_no_audit_has_judged_is_not_saved_as_complete():
+    owner = Owner(first("n1", "n2", "n3"))
+    proofs = owner.copies.for_file([SLOT, SLOT + 1])
+    assert (len(proofs), proofs[:2]) == (SLOTS, bytes([proof_of(COMPLETE, 3), proof_of(PARTIAL, 3)]))
+    restarted = Owner(first("n1", "n2"), is_complete=False)
+    restarted.node.rebalancing.resume([SLOT + 1])
+    restarted.load(proofs)
+    assert restarted.audit.for_page([SLOT, SLOT + 1]) == proofs[:2]
+
+
+def test_a_value_that_the_check_drops_lowers_the_saved_grade_of_its_slot_alone():
+    owner = Owner(first("n1", "n2", "n3"), is_complete=False)
+    owner.node.rebalancing.resume([SLOT + 1])
+    owner.load(bytes([proof_of(COMPLETE, 3)]))
+    owner.copies.drop_saved_value(SLOT)
+    assert owner.copies.for_file([SLOT, SLOT + 1])[:2] == bytes([proof_of(THINNED, 3), proof_of(COMPLETE, 3)])
+
+
+def test_a_node_that_has_left_copies_out_saves_no_slot_as_complete():
+    owner = Owner(first("n1", "n2", "n3"))
+    owner.copies.leave_out(["n2"])
+    assert owner.copies.for_file([SLOT]) == bytes([proof_of(THINNED, 3)])
+
+
+def test_a_file_without_proofs_is_complete_in_the_present_ring():
+    owner = Owner(first("n1", "n2"), is_complete=False)
+    owner.load(b"")
+    assert owner.copies.proof(SLOT) == proof_of(COMPLETE, 2)
+
+
+def test_pages_have_bare_grades_until_the_upgrade_is_finished():
+    owner = Owner(first("n1", "n2", "n3", version=SPREADS - 1))
+    assert owner.audit.for_page([SLOT]) == bytes([COMPLETE])
+    owner.follow(owner.record.upgrade("n1", SPREADS))
+    assert owner.audit.for_page([SLOT]) == bytes([proof_of(COMPLETE, 3)])
