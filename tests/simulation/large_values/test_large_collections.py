@@ -225,6 +225,19 @@ def test_so_is_one_whose_body_stays_out_of_reach(client):
     assert client.run(client.third, [b"hlen", KEY]) == [2001]
 
 
+def test_an_owner_that_gets_no_requests_is_asked_for_a_body_that_no_other_has(client):
+    cluster, slot = client.cluster, key_slot(KEY)
+    third = cluster.node(client.third)
+    head = third.store.stored(slot, KEY)
+    for node_id in (client.first, client.third):
+        cluster.node(node_id).store.lose(slot, KEY)
+    third.coordinator.context.placements.set_unreachable(frozenset([client.second]))
+    third.rebalancing.transfers.take(slot, KEY, head, cluster.instant(), is_needed=True)
+    assert held(third) is None
+    cluster.until(lambda: held(third) == FIELDS, within_s=0.5)
+    assert third.coordinator.context.placements.of(slot).unreachable == (client.second,)
+
+
 @pytest.mark.nightly
 @pytest.mark.parametrize(
     "ending",

@@ -4,7 +4,8 @@ This resembles partial and full resynchronization in Redis, but works on one key
 
 1. The node applies the deltas that it has. The deltas of heads that arrive meanwhile wait in a backlog.
 2. It sends its head to the writer, which need not be an owner, and then to the other owners. A source that has the
-   head's base revision can build the body from it.
+   head's base revision can build the body from it. If all of them deny having the body, the node also asks the living
+   owners that get no requests: rebalancing copies heads from those too, and the ring may be about to remove them.
 3. A source with the body sends the missing deltas from its log. Failing that, this node fetches a snapshot by pages.
 
 A snapshot moves forward with its collection. When the backlog has grown, the source pins its latest revision, the part
@@ -279,9 +280,7 @@ class BodyFetcher:
         if position == task.asked_at:  # Its last reply has not helped.
             self._give_up_source(task, has_denied=False)
         task.progress_s = min(task.progress_s, now.monotonic_s)
-        peers = context.placements.of(task.slot).peers
-        sources = (context.routes.writer_of(head[:VERSION_BYTES]), *peers) if self._may_call() else ()
-        left = [source for source in sources if source and source not in task.failed]
+        left = self._sources_left(task, head) if self._may_call() else []
         if not left:
             self._pause(task, head, now)
             return
@@ -294,6 +293,16 @@ class BodyFetcher:
             revisions = []  # No delta is missing.
         task.asked_at, task.lack.has_gap, task.lack.is_fetching = position, False, True
         self._call(task, PullBody(task.key, head, tuple(revisions)), len(head), now)
+
+    def _sources_left(self, task: _BodyFetch, head: bytes) -> list[NodeId]:
+        """Return the sources that were not asked in vain since the last pause."""
+        context = self._context
+        placement = context.placements.of(task.slot)
+        sources = (context.routes.writer_of(head[:VERSION_BYTES]), *placement.peers)
+        left = [source for source in sources if source and source not in task.failed]
+        if left or not all(task.failed.values()):
+            return left
+        return [item for item in placement.unreachable if item not in task.failed and not context.peers.is_lost(item)]
 
     def _pause(self, task: _BodyFetch, head: bytes, now: Instant) -> None:
         """Wait after the last source, or give the head up."""

@@ -126,6 +126,7 @@ NAMED: Final = {
     "pause-during-a-join": "3 add pause:n1@copy term-all@copy resume",
     "pause-without-etcd": "3 etcd-stop pause:n1 term-all etcd-start resume",
     "removed-sleeper": "3-no-etcd pause:n1 term-all resume",
+    "bodies-at-an-unrouted-owner": "3 kill:n3 cut-etcd:n1 pause:n2 kill:n2 start-all add@switch term:n1@switch+",
     "two-stops-without-etcd": "3 etcd-stop term:n2 term:n3@stopping",
     "pause-of-one-in-four": "4 pause:n4 resume",
     "pause-that-keeps-its-place": "4 etcd-stop pause:n3 resume",
