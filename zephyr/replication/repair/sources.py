@@ -22,15 +22,20 @@ from typing import Final
 
 from zephyr.config import SLOTS
 from zephyr.protocol import features
+from zephyr.protocol.events import PeerAnswered
 from zephyr.protocol.model import Instant, NodeId
 from zephyr.protocol.versions import ClusterVersion
 from zephyr.replication import pacing
+from zephyr.replication.loss.grades import PARTIAL, grade_in
 from zephyr.replication.pacing import PacedCaller
 from zephyr.replication.repair.retention.holders import CopyHolders
 from zephyr.replication.repair.transfer import Transfer, TransferContext
 
 BLOCK_SLOTS: Final = 128
 """Number of slots for which the same source is tried first."""
+CLOCK_WAIT_S: Final = 5.0
+"""Time for which a source repeats the pages that have versions from this node's future. A machine that wakes needs a
+moment to correct its clock. But the source's clock may be the wrong one, and that must not hold up healing."""
 _REPLYING: Final = 0
 _SILENT: Final = 1
 _DEAD: Final = 2
@@ -54,6 +59,36 @@ class TransferSource(Transfer):
         self.caller = PacedCaller(transfers.calls, pacing.REBALANCING)
         self.was_absent = False
         """Whether the member was dead or away at any time since it became a source."""
+        self._skipped: set[int] = set()
+        """Those of `slots` in which the member has sent a version from this node's future."""
+        self._clock_wait_ends_s = inf
+
+    def take(self, event: PeerAnswered, now: Instant) -> bool:
+        """Store a reply, and note the slots in which a version was skipped. Such a slot has arrived only in part."""
+        skipped = self._transfers.skipped
+        skipped.clear()
+        is_complete = super().take(event, now)
+        if skipped:
+            self._skipped |= skipped
+            self._clock_wait_ends_s = min(self._clock_wait_ends_s, now.monotonic_s + CLOCK_WAIT_S)
+        for slot in self._skipped.intersection(self.grades):
+            self.grades[slot] = min(grade_in(self.grades[slot]), PARTIAL)
+        return is_complete
+
+    def waits_for_clock(self, now: Instant) -> bool:
+        """Return whether the page must be asked for again, because this node's clock may soon accept all of it."""
+        return bool(self._skipped) and now.monotonic_s < self._clock_wait_ends_s
+
+    def complete(self) -> list[int]:
+        """End the page. Return the slots that need no further page."""
+        done = super().complete()
+        self._skipped.difference_update(done)
+        return done
+
+    def restart(self) -> None:
+        """Restart the first slot. No other one has begun."""
+        super().restart()
+        self._skipped.clear()
 
     def take_turn(self, slots: set[int], *, is_begun: bool) -> set[int]:
         """Take the turn in those of the slots that the member still has to send, and return them."""

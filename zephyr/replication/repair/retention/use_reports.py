@@ -202,7 +202,7 @@ class UseReports:
         for key, record in pairs if version >= self._rebalancing.version else []:
             slot = key_slot(key)
             is_wanted = self._rebalancing.owns(slot) and not transfers.history.is_kept_out(key, record, now.unix_ms)
-            if not (is_wanted and transfers.observe(record_version(record), now)):
+            if not (is_wanted and transfers.observe(slot, record_version(record), now)):
                 continue
             if read_copies.admit(slot, key, record, now):
                 transfers.take(slot, key, record, now, is_needed=True, used_ms=now.unix_ms)
