@@ -305,6 +305,7 @@ SUCCESSORS: dict[str, tuple[str, ...]] = {
     "store.compaction": ("store.defragmentation",),
     "store.deadlines": ("store.expiries",),
     "store.endings": ("store.removals",),
+    "store.group": ("compat.wire.group_replies",),
     "store.large.states": ("store.large.revisions",),
     "store.large.steps": ("store.large.deltas",),
     "store.slices": ("resources.slices",),

@@ -17,12 +17,9 @@ from typing import Final
 from msgspec import DecodeError
 from msgspec.msgpack import Decoder, encode
 
-from zephyr.protocol.model import Version
 from zephyr.store.entry import UnpackedEntry
-from zephyr.store.record import ValueType, pack_record, record_type, record_value_at, type_extension
+from zephyr.store.record import ValueType, record_type, record_value_at, type_extension
 
-READ_GROUP: Final = b"group|read"
-"""The command whose reply is the value of a group. No client can send it."""
 EXPIRY_BYTES: Final = 7
 _NEVER: Final = b"\xff" * EXPIRY_BYTES
 """Later than any expiry. Cells therefore compare by their expiry, and `min` and `max` need no loop in Python."""
@@ -75,11 +72,6 @@ def group_entry(cells: dict[bytes, bytes]) -> UnpackedEntry | None:
         return None
     value = min(cells.values())[:EXPIRY_BYTES] + encode(cells)
     return UnpackedEntry(value, b"", cell_expires_unix_ms(max(cells.values())), ValueType.GROUP, _EXTENSION)
-
-
-def group_record(version: Version, value: bytes) -> bytes:
-    """Return the reply to `READ_GROUP` as a record for a reader, who needs only the expiries in the cells."""
-    return pack_record(version, value, extensions=_EXTENSION)
 
 
 def cell_of(entry: UnpackedEntry) -> bytes:

@@ -9,6 +9,7 @@ from tests.support.contexts import pin_cluster_version
 from tests.support.simulation.cluster import gossip_seeds, start_cluster
 from tests.support.simulation.restarts import stop_and_save
 from zephyr.chaos.sim.simulator import Simulation
+from zephyr.compat.wire.group_replies import group_record
 from zephyr.protocol import features
 from zephyr.protocol.keys import in_database
 from zephyr.protocol.model import (
@@ -18,6 +19,7 @@ from zephyr.protocol.model import (
     FlushMark,
     FlushRequest,
     InspectRequest,
+    Outcome,
     ReadRequest,
     SampleRequest,
     ScanCursor,
@@ -25,13 +27,25 @@ from zephyr.protocol.model import (
     UpdateRequest,
     WriteRequest,
 )
-from zephyr.protocol.operations import KeepHint, ReadRecord, RepairRecord, WriteRecord, call_of
+from zephyr.protocol.operations import (
+    OPERATION_OF,
+    ForwardUpdate,
+    ForwardUpdates,
+    KeepHint,
+    ReadRecord,
+    RepairRecord,
+    WriteRecord,
+    call_of,
+)
 from zephyr.protocol.peer import Status
+from zephyr.redis.blocks import BRIEF_REPLY_BYTES_MAX
 from zephyr.redis.requests import replies_for, request_for
 from zephyr.replication.coordinator import NOT_FOR_GROUPS
 from zephyr.replication.jobs import CLUSTER_VERSION_FELL
 from zephyr.replication.repair.pairs import PairSource
 from zephyr.ring.slots import key_slot
+from zephyr.store.entry import UnpackedEntry, unpack_entry
+from zephyr.store.group import cell_of, group_cells, group_entry, has_expired_keys, without_expired
 from zephyr.store.pages import SlotPart, current_parts
 from zephyr.store.record import pack_record, record_version
 
@@ -55,6 +69,37 @@ class Watched(Simulation):
     def _return(self, caller, call_id, reply):
         self.has_sent |= b"the tag" in encode(reply[1])
         super()._return(caller, call_id, reply)
+
+
+class Forwards(Simulation):
+    """Notes the size of each reply to forwarded updates. It can hold them back, and keep writes from a node."""
+
+    held = None
+    misses_writes = None
+
+    def __init__(self, *arguments, **settings):
+        self.forwarded = []
+        super().__init__(*arguments, **settings)
+        self._calls = set()
+
+    def _arrive(self, caller, effect, version):
+        if effect.operation in (OPERATION_OF[ForwardUpdate], OPERATION_OF[ForwardUpdates]):
+            self._calls.add((caller.host, effect.call_id))
+        if (effect.node_id, effect.operation) != (self.misses_writes, OPERATION_OF[WriteRecord]):
+            super()._arrive(caller, effect, version)
+
+    def _return(self, caller, call_id, reply):
+        if (caller.host, call_id) in self._calls:
+            if self.held is not None:
+                self.held.append((caller, call_id, reply))
+                return
+            self.forwarded.append(len(encode(reply[1])))
+        super()._return(caller, call_id, reply)
+
+    def let_go(self):
+        held, self.held = self.held, None
+        for arguments in held:
+            self._return(*arguments)
 
 
 def block_of(*commands):
@@ -153,7 +198,8 @@ def test_reads_that_drop_an_expired_key_together_each_return_the_rest(count, quo
     cluster = with_an_expired_key(count)
     request, block = ReadRequest(GROUP, quorum), block_of("get *kept", "get *lease")
     tickets = [cluster.submit(node_id, request) for node_id in [*cluster.nodes] * 2]
-    assert len(set(tickets)) == len(tickets)
+    ids = [ticket for ticket in tickets if not isinstance(ticket, Outcome)]
+    assert len(set(ids)) == len(ids) == (0 if count == 1 else len(tickets)), "a lone node answers at once"
     for ticket in tickets:
         assert replies_for(request, block, cluster.finish(ticket), 0, VALUE_MAX) == [b"1", None]
     cluster.wait(0.1)
@@ -172,6 +218,90 @@ def test_a_read_fails_if_it_cannot_drop_an_expired_key(is_known):
     outcome = cluster.ask("n1", ReadRequest(GROUP, quorum="1"))
     assert (outcome.failure, outcome.record) == (Failure.UNAVAILABLE, None)
     assert "a key of the group has expired" in outcome.detail
+
+
+def test_a_key_is_gone_in_the_millisecond_of_its_expiry():
+    ends_ms = 1000
+    cells = {name: cell_of(UnpackedEntry(b"1", b"", ends_ms + more_ms)) for name, more_ms in ((b"a", 0), (b"b", 1))}
+    group = group_entry(cells)
+    assert without_expired(group, ends_ms - 1) is group
+    assert [*group_cells(without_expired(group, ends_ms))] == [b"b"]
+    assert without_expired(group, ends_ms + 1) is None
+
+
+def test_many_readers_share_two_updates_whose_replies_have_no_value():
+    cluster = start_cluster(3, kind=Forwards)
+    run(cluster, "n1", "set *kept " + "x" * 10_000, "set *lease 1 px 100")
+    cluster.wait(0.2)
+    cluster.forwarded.clear()
+    tickets = [cluster.submit(owners(cluster)[1], ReadRequest(GROUP)) for _ in range(50)]
+    assert [b"lease" in cluster.finish(ticket).record for ticket in tickets] == [False] * 50
+    assert 0 < len(cluster.forwarded) <= 2
+    assert max(cluster.forwarded) < BRIEF_REPLY_BYTES_MAX
+
+
+def test_the_version_of_a_read_belongs_to_its_value():
+    """The read finds an expired key, and another update drops it first."""
+    cluster = with_an_expired_key()
+    first, second, _ = owners(cluster)
+    ticket = cluster.submit(second, ReadRequest(GROUP, "1"))
+    cluster.submit(first, request_for(GROUP, block_of("incr *kept"), VALUE_MAX))
+    record = cluster.finish(ticket).record
+    cluster.wait(0.1)
+    assert [record] * 3 == stored(cluster)
+
+
+def test_a_reader_does_not_rely_on_an_update_that_began_before_it():
+    cluster = start_cluster(3, kind=Forwards)
+    reader = owners(cluster)[1]
+    at_ms = cluster.instant().unix_ms + 200
+    run(cluster, "n1", "set *kept 1", f"set *first 1 pxat {at_ms - 10}", f"set *second 1 pxat {at_ms + 15}")
+    cluster.wait((at_ms - cluster.instant().unix_ms) / 1000)
+    cluster.held = []
+    early = cluster.submit(reader, ReadRequest(GROUP))
+    cluster.wait(0.02)
+    late = cluster.submit(reader, ReadRequest(GROUP))
+    cluster.wait(0.01)
+    assert (b"first" in stored(cluster)[0], b"second" in stored(cluster)[0]) == (False, True)
+    cluster.let_go()
+    assert cluster.finish(early).failure is None
+    assert b"second" not in cluster.finish(late).record
+
+
+def test_a_reader_that_waits_for_a_shared_update_keeps_its_own_deadline():
+    cluster = with_an_expired_key()
+    cluster.split("n1")
+    patient = cluster.submit("n1", ReadRequest(GROUP, "1", 2.0))
+    hasty = cluster.submit("n1", ReadRequest(GROUP, "1", 0.05))
+    cluster.wait(0.1)
+    assert (cluster.has_ended(hasty), cluster.has_ended(patient)) == (True, False)
+    assert "a key of the group has expired" in cluster.outcome(hasty).detail
+
+
+@pytest.mark.parametrize("version", [features.ATOMIC_DATABASES, CLUSTER_VERSION_MAX])
+def test_reads_succeed_while_a_key_expires_in_each_millisecond(version):
+    cluster = start_cluster(4, version_max=version)
+    run(cluster, "n1", "set *kept 1", *[f"set *{ttl_ms} 1 px {ttl_ms}" for ttl_ms in range(1, 500)])
+    for node_id in [*cluster.nodes] * 3:
+        began_ms = cluster.instant().unix_ms
+        outcome = cluster.ask(node_id, ReadRequest(GROUP))
+        assert outcome.failure is None, outcome.detail
+        assert not has_expired_keys(unpack_entry(outcome.record), began_ms)
+    assert len(group_cells(unpack_entry(outcome.record))) > 1, "keys were expiring until the end"
+
+
+def test_with_a_write_quorum_of_one_a_read_finds_the_owner_that_has_dropped_the_key():
+    cluster = start_cluster(3, kind=Forwards, read_quorum="1", write_quorum="1")
+    run(cluster, "n1", "set *kept 1", "set *lease 1 px 100")
+    cluster.wait(0.2)
+    reader = cluster.misses_writes = owners(cluster)[1]
+    assert b"lease" not in cluster.ask(reader, ReadRequest(GROUP)).record
+
+
+def test_an_owner_still_sends_the_group_to_a_coordinator_of_release_0_9():
+    cluster = with_an_expired_key()
+    outcome = cluster.ask(owners(cluster)[1], UpdateRequest(GROUP, "commands", commands=block_of("group|read *")))
+    assert [*group_cells(unpack_entry(group_record(outcome.version, outcome.replies[0])))] == [TAG + b"kept"]
 
 
 # --- the cluster version ----------------------------------------------------------------------------------

@@ -8,4 +8,5 @@ update_texts   cluster versions 1 to 4      `Signal`, and the fields for the mem
 old_pcall      cluster version 4            `zephyr.redis.replies.Error.is_refusal`
 bare_grades    cluster versions 6 to 9      the spreads of `zephyr.replication.loss.grades`
 short_frames   peers before release 0.3     frames of any length that a value may have
+group_replies  coordinators of release 0.9  `zephyr.replication.group_reads`
 """
