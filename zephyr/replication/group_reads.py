@@ -42,7 +42,7 @@ class GroupRead(QuorumRead):
         if record is None or not has_expired_keys(unpack_entry(record), self.context.clock.now_unix_ms(now.unix_ms)):
             QuorumJob.end(self, outcome, now)
             return
-        self.waiting.clear()
+        self.stop_waiting()
         self.forget_replies()
         self.state = "idle"
         self.waits().fallback = refused(f"{_NOT_DROPPED} in time")

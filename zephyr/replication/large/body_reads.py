@@ -113,7 +113,8 @@ class BodyRead(QuorumJob[ReadRequest]):
         self._leave_queue()
         self._queued_at, self._part_id = owner, self._awaited.add(owner, now)
         call = call_of(self._message(self._part_id))
-        self.waiting, self._lacking = {owner: call}, (self.context.id, owner)
+        self.stop_waiting()
+        self._lacking = self.context.id, owner
         self.context.batches.add_alone(self, owner, call).deadline_s = max(self._limit_s, self.deadline_s)
         self.wake_at(self._hedge_s(now))
 
@@ -184,7 +185,7 @@ class BodyRead(QuorumJob[ReadRequest]):
             self._ask_next(now)
         elif self._reading.takes(reply):
             self._source = node_id
-            self.waiting.clear()
+            self.stop_waiting()
             self._go_on(now)
         else:
             self.end(refused(MALFORMED.describe(node_id)), now)

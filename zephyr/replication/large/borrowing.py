@@ -69,7 +69,7 @@ class BodyCopy(QuorumJob[ReadRequest]):
 
     def _pass_over(self) -> None:
         del self._sources[0]
-        self.waiting.clear()
+        self.stop_waiting()
         self._snapshot = Snapshot(revision_of(self._delta), is_ranked=is_ranked(self._delta))
 
     def on_answer(self, node_id: NodeId, reply: Message | Refusal, now: Instant) -> None:

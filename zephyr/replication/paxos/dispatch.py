@@ -22,7 +22,6 @@ from zephyr.protocol.model import NO_RING, Failure, Instant, NodeId, Outcome, Ri
 from zephyr.protocol.operations import (
     MALFORMED,
     AskBusy,
-    Call,
     ForwardUpdate,
     ForwardUpdates,
     Message,
@@ -31,7 +30,7 @@ from zephyr.protocol.operations import (
     UpdateOutcomes,
     bad_request,
 )
-from zephyr.protocol.peer import Operation, Status
+from zephyr.protocol.peer import Status
 from zephyr.protocol.requests import Signal
 from zephyr.protocol.versions import needs_version
 from zephyr.replication.jobs import BODY_PAUSE_S, FAILURES, JobContext, refused
@@ -62,7 +61,6 @@ from zephyr.updates.peaks import decoded_bytes
 
 DECLINED: Final = (Failure.UNAVAILABLE, Failure.CLOCK_SKEW)
 """Failures after which nothing was applied, and another owner may succeed."""
-_FORWARDED: Final[Call] = (Operation.UPDATE, ())
 
 
 class UpdateDispatcher:
@@ -244,7 +242,6 @@ class Update(OfferedUpdate):
             if self.outcome is None and self.state == "idle":
                 self.wake_at(self.deadline_s)
         else:
-            self.waiting[owner] = _FORWARDED
             if self.limit_s:
                 self.context.routes.add_long_update(self.request.key, self)
             self.open_offer(owner, now)

@@ -13,7 +13,7 @@ from math import inf
 from zephyr.protocol import features
 from zephyr.protocol.events import PeerAnswered
 from zephyr.protocol.limits import BATCH_BYTES_MAX, BATCH_CALLS_MAX
-from zephyr.protocol.model import UNSENT, Instant, NodeId, UpdateRequest
+from zephyr.protocol.model import UNSENT, Instant, NodeId, RingVersion, UpdateRequest
 from zephyr.protocol.operations import (
     MALFORMED,
     ForwardUpdate,
@@ -27,19 +27,32 @@ from zephyr.replication.backlog import LARGE_BYTES
 from zephyr.replication.batches import SHARED_DEADLINE_S
 from zephyr.replication.jobs import JobContext
 from zephyr.replication.paxos.queue import QueuedUpdate
+from zephyr.replication.requests import CallFrame, Waiter
 from zephyr.updates.codec import UPDATE_BYTES, encode_update, frame_bytes
 
 assert BATCH_BYTES_MAX // UPDATE_BYTES <= BATCH_CALLS_MAX
 
 
-class _Call:
+class _Call(CallFrame):
     def __init__(
-        self, owner: NodeId, room_bytes: int, updates: list[QueuedUpdate], messages: list[ForwardUpdate]
+        self, update: Waiter | None, message: ForwardUpdate, owner: NodeId, ring_version: RingVersion, deadline_s: float
     ) -> None:
+        super().__init__(update)
+        self.messages = [message]
+        """Empty once the call is sent."""
         self.owner = owner
-        self.room_bytes = room_bytes
-        self.updates = updates
-        self.messages = messages
+        self.ring_version = ring_version
+        self.deadline_s = deadline_s
+        self.room_bytes = BATCH_BYTES_MAX
+
+    def split(self) -> list[_Call]:
+        """Return a call for each update, and let the updates wait for those."""
+        calls: list[_Call] = []
+        for update, message in zip(self.jobs, self.messages, strict=True):
+            calls.append(_Call(update, message, self.owner, self.ring_version, self.deadline_s))
+            if update is not None:
+                update.waiting[self.owner] = calls[-1]
+        return calls
 
 
 class Forwarder:
@@ -51,7 +64,7 @@ class Forwarder:
         self._with_room: dict[object, _Call] = {}
 
     def add(self, update: QueuedUpdate, request: UpdateRequest, owner: NodeId, now: Instant, *, is_long: bool) -> None:
-        """Queue an update until the end of the turn. A long one has most of its time only while it makes progress."""
+        """Queue an update, and let it wait for the reply. A long one has most of its time only while it progresses."""
         placement, deadline_s = update.placement, update.deadline_s
         message = encode_update(request, deadline_s - now.monotonic_s)
         size_bytes = frame_bytes(request, message)
@@ -69,38 +82,36 @@ class Forwarder:
         group = owner, placement.version, placement.writer_set, request.quorum, deadline_s // SHARED_DEADLINE_S
         call = self._with_room.get(group)
         if call is None or call.room_bytes < size_bytes:
-            call = self._with_room[group] = _Call(owner, BATCH_BYTES_MAX, [], [])
+            call = self._with_room[group] = _Call(update, message, owner, placement.version, deadline_s)
             self._unsent.append(call)
             self._context.outbox.open_turn()
+        else:
+            call.jobs.append(update)
+            call.messages.append(message)
+            call.deadline_s = min(call.deadline_s, deadline_s)
         call.room_bytes -= size_bytes
-        call.updates.append(update)
-        call.messages.append(message)
+        update.waiting[owner] = call
 
     def end_turn(self, now: Instant) -> None:
         """Emit the calls of this turn."""
         calls, emit = self._context.calls, self._context.outbox.emit
         # The cluster version can fall during a turn.
         if self._unsent and not self._context.cluster_version.has(features.REDIS_UPDATES):
-            self._unsent = [
-                _Call(call.owner, 0, [update], [message])
-                for call in self._unsent
-                for update, message in zip(call.updates, call.messages, strict=True)
-            ]
+            self._unsent = [single for call in self._unsent for single in call.split()]
         for call in self._unsent:
             message = call.messages[0] if len(call.messages) == 1 else ForwardUpdates(tuple(call.messages))
-            deadline_s, version = min([item.deadline_s for item in call.updates]), call.updates[0].placement.version
-            offer_ids = [item.offer_id for item in call.messages]
-            on_answered = partial(self._on_answered, call.owner, call.updates, offer_ids)
+            deadline_s, version = call.deadline_s, call.ring_version
+            on_answered = partial(self._on_answered, call)
             sent = calls.open(call.owner, message, deadline_s, on_answered, ring_version=version, is_control=False)
             emit(sent)
             if large_bytes := sum(len(item.value) for item in call.messages if len(item.value) > LARGE_BYTES):
                 self._context.silence.note_long_update(call.owner, sent.call_id, large_bytes, deadline_s, now)
+            call.messages.clear()
         self._unsent.clear()
         self._with_room.clear()
 
-    def _on_answered(
-        self, owner: NodeId, updates: list[QueuedUpdate], offer_ids: list[bytes], event: PeerAnswered, now: Instant
-    ) -> None:
+    def _on_answered(self, call: _Call, event: PeerAnswered, now: Instant) -> None:
+        owner, updates = call.owner, call.jobs
         self._context.silence.backlog.remove(event.call_id)
         if event.status <= UNSENT:
             self._context.latencies.count_unanswered(owner, len(updates))
@@ -108,7 +119,7 @@ class Forwarder:
             self._context.silence.note_reply(owner, now)
         for at, reply in enumerate(_replies(event, len(updates))):
             update = updates[at]
-            if owner in update.waiting and update.offer_id == offer_ids[at]:  # A withdrawn offer has no reply.
+            if update is not None and update.waiting.get(owner) is call:  # A withdrawn offer has no reply.
                 update.on_answer(owner, reply, now)
 
 

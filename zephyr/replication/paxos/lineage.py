@@ -91,5 +91,5 @@ class LineageQuery(QuorumJob[ReadRequest]):
     def fail(self, _outcome: Outcome, now: Instant) -> None:
         """End without all replies."""
         self.horizon = self.unfulfilled = VERSION_MAX
-        self.waiting.clear()
+        self.stop_waiting()
         self.end(Outcome(), now)

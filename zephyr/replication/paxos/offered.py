@@ -102,7 +102,7 @@ class OfferedUpdate(QueuedUpdate):
 
     def lose_offer(self, owner: NodeId, unknown: Outcome, now: Instant) -> None:
         """Handle that the owner will never tell the outcome. The witnesses may still know it."""
-        self.waiting.clear()
+        self.stop_waiting()
         self.state = "idle"
         self.lost = unknown
         self.wake_at(self.deadline_s)
@@ -119,7 +119,7 @@ class OfferedUpdate(QueuedUpdate):
         if takeover is not self._takeover:
             return
         if takeover.reply is not None:
-            self.waiting.clear()
+            self.stop_waiting()
             self.take(takeover.proposer, takeover.reply, now)
             self.advance(now)
         elif takeover.phase == "withdrawn":

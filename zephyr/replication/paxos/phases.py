@@ -221,6 +221,10 @@ class Accept(QuorumWrite):
         """Count the receipts too."""
         return QuorumWrite.call_bytes(self) + (0 if self.receipts is None else len(self.receipts.packed))
 
+    def held_bytes(self) -> int:
+        """Count what the call holds. The request has no value of its own."""
+        return self.call_bytes()
+
     def facts(self, now: Instant) -> WriteFacts:
         """Say whether the first acknowledgement has come."""
         facts = QuorumWrite.facts(self, now)

@@ -100,7 +100,7 @@ class Takeover(QuorumJob[ReadRequest]):
 
     def _confirm(self, latest: Testimony, now: Instant) -> None:
         self._move_to("confirming")
-        self.waiting.clear()
+        self.stop_waiting()
         self.state = "idle"
         quorum = self._update.request.quorum
         request = UpdateRequest(self.request.key, "confirm", quorum=quorum, sent_version=latest.ballot)
@@ -140,7 +140,7 @@ class Takeover(QuorumJob[ReadRequest]):
 
     def _finish(self, phase: TakeoverName, now: Instant) -> None:
         self._move_to(phase)
-        self.waiting.clear()
+        self.stop_waiting()
         self.end(Outcome(), now)
 
     def _move_to(self, phase: TakeoverName) -> None:
