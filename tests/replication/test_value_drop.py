@@ -10,6 +10,7 @@ from zephyr.protocol.model import ReadRequest, ScanCursor, ScanRequest, WriteReq
 from zephyr.protocol.operations import Compare, CompareTree, Fetch, Pull, PullRanges, RepairRecord, Vouch
 from zephyr.protocol.peer import Status
 from zephyr.replication.repair.value_drop import SLICE_STEPS, ValueDrop
+from zephyr.replication.repair.withheld import Withheld
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import version_after
 
@@ -23,10 +24,10 @@ def test_only_the_older_values_of_the_named_slots_go_and_they_may_come_again():
     cache.put(b"{b}old")
     bound = version_after(cache.now_ms)
     cache.put(b"{a}new")
-    drop = ValueDrop(cache.store)
+    drop = ValueDrop(cache.store, Withheld())
     drop.begin([key_slot(b"a")], bound)
     drop.poll()
-    assert not drop.pending
+    assert not drop.has_slices()
     assert [key for key in (b"{a}old", b"{a}deleted", b"{b}old", b"{a}new") if not cache.has(key)] == [b"{a}old"]
     assert cache.store.apply(key_slot(b"a"), b"{a}old", old, cache.now_ms, is_copy=True).applied
 
@@ -36,9 +37,9 @@ def test_a_slice_is_short_and_the_slices_miss_nothing(name):
     cache = Cache(memory=8 << 20)
     for number in range(6000):
         cache.put(name % number, 1)
-    drop = ValueDrop(cache.store)
+    drop = ValueDrop(cache.store, Withheld())
     drop.begin(range(SLOTS), version_after(cache.now_ms))
-    while drop.pending:
+    while drop.has_slices():
         before = cache.store.items
         drop.poll()
         assert before - cache.store.items <= 3 * SLICE_STEPS
@@ -65,7 +66,7 @@ def test_a_read_waits_for_the_drop_of_its_slot_and_a_write_does_not():
     assert cluster.ask("n1", ReadRequest(KEY)).record is None
     begin_drop(cluster)
     assert cluster.ask("n1", WriteRequest(KEY, b"new")).failure is None
-    cluster.until(lambda: not node.coordinator.replica.dropping)
+    cluster.until(lambda: not node.coordinator.replica.withheld.in_drop)
     assert stored_value(cluster, "n1", KEY) == b"new"
 
 
@@ -106,3 +107,13 @@ def test_no_hint_brings_a_dropped_value_back():
     replica = node.coordinator.replica
     replica.serve_repair(RepairRecord(KEY, record, is_hint=True), replica.version, cluster.instant())
     assert [stored_value(cluster, host, KEY) for host in ("n1", "n3")] == [None, None]
+
+
+def test_near_caches_see_a_gap_in_the_changes_where_values_are_dropped():
+    cache = Cache()
+    journal = cache.store.journal
+    journal.open()
+    cache.put(KEY)
+    position = journal.end()
+    ValueDrop(cache.store, Withheld()).begin([key_slot(KEY)], version_after(cache.now_ms))
+    assert position < journal.first

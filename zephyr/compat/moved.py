@@ -257,6 +257,7 @@ SUCCESSORS: dict[str, tuple[str, ...]] = {
     "replication.repair.catch_up": ("replication.repair.rebalancing",),
     "replication.repair.census": ("replication.repair.retention.surplus_scan",),
     "replication.repair.departed": ("replication.repair.cleanup",),
+    "replication.repair.doubt": ("replication.repair.withheld",),
     "replication.repair.holders": ("replication.repair.retention.holders",),
     "replication.repair.retention.census": ("replication.repair.retention.surplus_scan",),
     "replication.repair.slot_digests": ("compat.wire.slot_digests",),

@@ -179,6 +179,7 @@ RENAMED: dict[str, dict[str, str]] = {
     "replication.repair.retention.surplus_scan": {"Census": "SurplusScan"},
     "replication.repair.saved_pages": {"Page": "SavedPage"},
     "replication.repair.sources": {"Source": "TransferSource", "Sources": "TransferSources"},
+    "replication.repair.withheld": {"Doubt": "Withheld"},
     "replication.replica": {"confirms_guess": "confirms_base"},
     "replication.requests": {"Requests": "RequestTable"},
     "replication.silence": {

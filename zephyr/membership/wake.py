@@ -161,6 +161,10 @@ class MissedWrites:
         """What goes if the silent members are given up now."""
         return self._scope() if self.lacks_answers else "nothing"
 
+    def may_drop_all(self) -> bool:
+        """Return whether the next ring may make this node drop all its older values."""
+        return self.state == "unanswered" and self.at_stake == "all slots"
+
     def on_pause(self, pause: LongPause, record: RingRecord) -> None:
         """Begin to ask. If an earlier pause is still unanswered, both count as one."""
         self.state, self._pause, self._before = "asking", pause, self._before or record

@@ -34,12 +34,10 @@ from zephyr.protocol.operations import (
     LossReports,
     Pull,
     PullRanges,
-    Refusal,
     ReportUses,
     RestoreCopies,
     Vouch,
 )
-from zephyr.protocol.peer import Status
 from zephyr.replication.repair.anti_entropy import AntiEntropy
 from zephyr.replication.repair.cleanup import SlotCleanup
 from zephyr.replication.repair.rebalancing import Rebalancing
@@ -47,6 +45,7 @@ from zephyr.replication.repair.restore import Restore
 from zephyr.replication.repair.retention.use_reports import UseReports
 from zephyr.replication.repair.stale_check import StaleCheck
 from zephyr.replication.repair.transfer import TransferContext
+from zephyr.replication.repair.withheld import PeerUse
 from zephyr.resources.scheduler import WorkClass
 from zephyr.resources.slices import SLICE_WORK
 from zephyr.ring.ring import Ring
@@ -57,7 +56,6 @@ from zephyr.store.store import Store
 
 SLICES_WORK: Final = SLICE_WORK // 4
 """The cost of one time slice of the scan, the audit, the slot cleanup or a drop of values."""
-_DISTRUSTED: Final = Refusal(Status.UNCONFIRMED, ("may have stale values",))
 
 
 class BackgroundRepair:
@@ -67,6 +65,8 @@ class BackgroundRepair:
         settings = node.settings
         self.transfers = transfers = TransferContext(node, store)
         self._drop = transfers.drop
+        self._withheld = transfers.withheld
+        self._withheld.enter("unanswered pause", missed_writes.may_drop_all)
         self._missed_writes = missed_writes
         self._own_id = settings.id
         self._store = store
@@ -93,36 +93,22 @@ class BackgroundRepair:
         restore, rebalancing, anti_entropy = self.restore, self.rebalancing, self.anti_entropy
         pairs = self.transfers.pairs
         serve = partial(self._offer_values, services)
-        serve(Pull, lambda request, _version, _now: self._page_objection() or rebalancing.serve(request))
-        serve(PullRanges, lambda request, _version, _now: self._page_objection() or rebalancing.serve_ranges(request))
-        serve(Fetch, lambda request, _version, _now: self._fetch_objection() or pairs.serve_fetch(request))
-        serve(Vouch, restore.serve)
-        serve(Compare, lambda request, _version, now: self._doubt_objection() or anti_entropy.serve(request, now))
-        serve(CompareTree, lambda request, _version, _now: self._doubt_objection() or anti_entropy.serve_tree(request))
+        serve(Pull, "pages", lambda request, _version, _now: rebalancing.serve(request))
+        serve(PullRanges, "pages", lambda request, _version, _now: rebalancing.serve_ranges(request))
+        serve(Fetch, "copies", lambda request, _version, _now: pairs.serve_fetch(request))
+        serve(Vouch, "evidence", restore.serve)
+        serve(Compare, "comparisons", lambda request, _version, now: anti_entropy.serve(request, now))
+        serve(CompareTree, "comparisons", lambda request, _version, _now: anti_entropy.serve_tree(request))
         services.add(AskForgotten, self.stale_check.serve_forgotten)
         services.add(CheckKeys, self.stale_check.serve_keys)
         services.add(LossReports, self.loss_log.serve)
         services.add(ReportUses, self._use_reports.serve_report)
         services.add(RestoreCopies, self._use_reports.serve_copies)
 
-    def _offer_values(self, services: Services, operation: type[Any], handler: Handler[Any]) -> None:
-        """Register an operation that tells a peer of this node's values, unless some of them may be stale."""
-        services.add(operation, lambda request, version, now: self._objection() or handler(request, version, now))
-
-    def _objection(self) -> Refusal | None:
-        """Also refuse before a drop. A peer that has dropped its own values sooner would get them back from here."""
-        missed = self._missed_writes
-        is_in_doubt = missed.state == "unanswered" and missed.at_stake == "all slots"
-        return _DISTRUSTED if self._drop.pending or is_in_doubt else None
-
-    def _fetch_objection(self) -> Refusal | None:
-        return _DISTRUSTED if self.stale_check.withholds_pages else None
-
-    def _page_objection(self) -> Refusal | None:
-        return self.restore.objection() or self._fetch_objection()
-
-    def _doubt_objection(self) -> Refusal | None:
-        return None if self.stale_check.stage == "over" else _DISTRUSTED
+    def _offer_values(self, services: Services, operation: type[Any], use: PeerUse, handler: Handler[Any]) -> None:
+        """Register an operation that tells a peer of this node's values, unless it withholds them."""
+        withheld = self._withheld
+        services.add(operation, lambda request, version, now: withheld.refusal(use) or handler(request, version, now))
 
     def drop_values(self, slots: Collection[int], before: Version) -> None:
         """Drop the values of these slots that are older than a version (`zephyr.replication.repair.value_drop`)."""
@@ -154,7 +140,7 @@ class BackgroundRepair:
         """Whether the next step of a ring change must wait for this node."""
         rebalancing = self.rebalancing
         is_fetching = rebalancing.is_copying or rebalancing.awaits_bodies or self.stale_check.holds_up_ring
-        return is_fetching or self.restore.is_waiting or self._is_auditing or bool(self._drop.pending)
+        return is_fetching or self.restore.is_waiting or self._is_auditing or self._drop.has_slices()
 
     @property
     def pending_slots(self) -> int:
@@ -174,7 +160,7 @@ class BackgroundRepair:
     @property
     def has_slices(self) -> bool:
         """Whether slots are left to scan, to audit, to search or to drop. `poll` needs time for that."""
-        is_dropping = self.cleanup.deadline() == -inf or bool(self._drop.pending)
+        is_dropping = self.cleanup.deadline() == -inf or self._drop.has_slices()
         return self._is_scanning or self._is_auditing or self.stale_check.has_slices or is_dropping
 
     @property
@@ -183,7 +169,7 @@ class BackgroundRepair:
 
     def deadline(self) -> float:
         """Return the monotonic second at which `poll` has other work."""
-        if self._drop.pending:
+        if self._drop.has_slices():
             return inf
         fetching_s = inf if self.rebalancing.is_scanning else self.rebalancing.deadline()
         return min(
@@ -228,7 +214,7 @@ class BackgroundRepair:
             self.audit.copies.forget(self.cleanup.poll(ring))
             self._drop.poll()
             self.stale_check.search(now)
-        if self._drop.pending:  # A transfer would skip the versions that this node still has.
+        if self._drop.has_slices():  # A transfer would skip the versions that this node still has.
             return []
         self.rebalancing.follow_bodies()
         effects: list[Effect] = []
@@ -269,6 +255,6 @@ class BackgroundRepair:
         if may_judge and has_time:
             audit.poll({key_slot(key) for key in rebalancing.missing_bodies()}, now)
         self._is_auditing = may_judge and audit.has_work
-        if not self.stale_check.withholds_pages:  # Until then, it is open which data this node has come back with.
+        if not self._withheld.holds("unchecked outage"):  # Until then, it is open which data it has come back with.
             audit.correct_reports(now)
         return audit.log.poll(living, now)

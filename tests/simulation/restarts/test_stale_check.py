@@ -334,7 +334,7 @@ def test_nodes_that_are_paused_together_withhold_nothing_although_they_have_forg
         if not is_last:
             delete_and_forget(cluster)
             cluster.wait(1)
-    assert not any(cluster.node(node_id).coordinator.replica.doubted for node_id in cluster.hosts)
+    assert not any(cluster.node(node_id).coordinator.replica.withheld.in_doubt for node_id in cluster.hosts)
 
 
 @pytest.mark.nightly

@@ -71,7 +71,7 @@ def serve_list(context: JobContext, request: ListKeys, version: RingVersion, now
     for slot in range(request.first, request.end):
         if (wanted and slot not in wanted) or not context.placements.of(slot).is_owner:
             continue
-        is_withheld = slot in replica.dropping or slot in replica.doubted
+        is_withheld = replica.withheld.refuses_listings(slot)
         if is_withheld or not replica.knows_all_of(slot):
             part.out_of_sync.append(slot)
         if not is_withheld and (full := part.add(slot)) is not None:

@@ -94,6 +94,10 @@ class Restore:
         self._stop = ""
         self._files_needed = 0
         """The stop whose files vote, and how many of them are a majority. Empty and 0 if this file does not vote."""
+        transfers.withheld.enter("unchecked file", self._may_get_entries)
+
+    def _may_get_entries(self) -> bool:
+        return self.pages_left > 0
 
     # --- state for other modules ----------------------------------------------------------------------
 
@@ -278,11 +282,6 @@ class Restore:
         return saved.only(saved.entries.keys() - dropped) if dropped else saved
 
     # --- replies to peers -----------------------------------------------------------------------------
-
-    def objection(self) -> Refusal | None:
-        """Return the refusal for a peer that fetches slots while this node may still get entries of them."""
-        is_unchecked = self.pages_left > 0
-        return Refusal(Status.OVERLOADED, ("still checking the state file",)) if is_unchecked else None
 
     def serve(self, request: Vouch, version: RingVersion, now: Instant) -> Vouched | Refusal:
         """Answer another owner's check. An owner with an older ring may have lost its place, and must learn so."""

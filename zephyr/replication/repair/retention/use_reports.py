@@ -173,7 +173,7 @@ class UseReports:
         for _ in range(min(len(keys), PULL_PAGE_KEYS_MAX)):
             slot = key_slot(keys[0])
             record = self._store.peek(slot, keys[0], unix_ms) if self._rebalancing.owns(slot) else None
-            record = None if self._transfers.doubt.covers(slot, record) else record
+            record = None if self._transfers.withheld.is_doubted(slot, record) else record
             if record and not page.takes(keys[0], record):
                 break
             waiting.pop()
