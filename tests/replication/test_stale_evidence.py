@@ -1,12 +1,22 @@
 """What an owner says of another's older value, and how many witnesses it takes to drop it."""
 
 from itertools import product
+from types import SimpleNamespace
 
 import pytest
 from msgspec import ValidationError
 
 from zephyr.protocol.operations import CheckKeys
-from zephyr.replication.repair.stale_evidence import ABSENT, KNOWN, UNSURE, is_enough, tell_of_keys
+from zephyr.replication.repair.stale_evidence import (
+    ABSENT,
+    KNOWN,
+    OUTDATED,
+    UNSURE,
+    has_evicted,
+    is_enough,
+    is_stale,
+    tell_of_keys,
+)
 from zephyr.store.record import pack_record, version_after
 
 NOW_MS = 1_700_000_000_000
@@ -28,8 +38,26 @@ def test_a_key_is_absent_only_at_a_whole_owner_without_a_value_or_a_later_remova
         record, version if kind in ("ghost", "flush") else bytes(16), version if kind == "flush" else bytes(16)
     )
     reply = tell_of_keys(CheckKeys((b"key",), ASKED), store, lambda _slot: is_whole, NOW_MS)
-    is_known = kind == "value" or (kind != "nothing" and version != OLDER)
-    assert reply.statements == bytes([KNOWN if is_known else ABSENT if is_whole and kind != "ghost" else UNSURE])
+    if kind == "value" or (kind != "nothing" and version == ASKED):
+        assert reply.statements == bytes([KNOWN])
+    elif kind != "nothing" and version == NEWER:
+        assert reply.statements == bytes([OUTDATED])
+    else:
+        assert reply.statements == bytes([ABSENT if is_whole and kind != "ghost" else UNSURE])
+
+
+def test_a_newer_removal_refutes_a_value_whatever_the_other_owners_say():
+    for other, has_witnesses in product((UNSURE, KNOWN, ABSENT, OUTDATED), (False, True)):
+        assert is_stale([other, OUTDATED], has_witnesses=has_witnesses)
+        assert is_stale([other], has_witnesses=has_witnesses) == (
+            other == OUTDATED or (has_witnesses and other != KNOWN)
+        )
+
+
+@pytest.mark.parametrize("sign", [None, "evictions", "refused", "is_nearly_full"])
+def test_each_sign_of_a_full_store_counts_as_an_eviction(sign):
+    store = SimpleNamespace(**{name: int(name == sign) for name in ("evictions", "refused", "is_nearly_full")})
+    assert bool(has_evicted(store)) == (sign is not None)
 
 
 def test_a_key_without_its_version_is_refused():
@@ -41,4 +69,4 @@ def test_no_drop_is_without_a_witness_and_a_node_that_has_kept_its_place_needs_a
     for others, witnesses in product(range(7), repeat=2):
         if witnesses <= others:
             assert is_enough(witnesses, others, has_lost_place=True) == (witnesses >= 1)
-            assert is_enough(witnesses, others, has_lost_place=False) == (witnesses == others >= 1)
+            assert is_enough(witnesses, others, has_lost_place=False) == (witnesses == others >= 2)

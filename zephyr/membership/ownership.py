@@ -24,7 +24,8 @@ A node that saves its state retires: it is unconfirmed from then on, so that its
 acknowledged.
 
 A process that was paused for more than half of `lease_ttl` ignores all replies to earlier requests, because they may
-have waited as long. Without etcd, both sides of a partition serve, and a node in the ring is always an owner.
+have waited as long. Without etcd, both sides of a partition serve, and a node in the ring is always an owner. Only
+after such a pause does it serve nothing before its next event, because the others may have written without it.
 """
 
 from __future__ import annotations
@@ -145,7 +146,9 @@ class OwnershipLease:
         if held != self._held:
             self.must_refetch, self._held = self._held is not None, held
         if self._etcd is None:
-            self.until_s = -inf if self.must_refetch else inf
+            may_be_outvoted = len(record.voters) > 2
+            lasts_s = self._gap_max_s if may_be_outvoted else inf
+            self.until_s = -inf if self.must_refetch else now.monotonic_s + lasts_s
             return
         until_s = self._by_etcd(self._etcd, record)
         pause_s = self._settings.confirm_max / 2

@@ -241,7 +241,7 @@ class BackgroundRepair:
     def _poll_stale_check(self, living: dict[NodeId, bool], now: Instant) -> list[Effect]:
         effects = self.stale_check.poll(living, now)
         if count := self.stale_check.take_dropped():
-            text = f"this node has missed writes, and drops {count} older values that no other owner knows"
+            text = f"this node has missed writes, and drops {count} older values that may have been deleted"
             effects.append(note(now, "values-dropped", self._own_id, text, source="repair"))
         return effects
 

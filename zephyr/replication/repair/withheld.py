@@ -6,6 +6,7 @@ Five mechanisms find such values, and each enters its reason here. Whoever hands
     drop               `value_drop`          are refused         are refused    anything                are removals
     unanswered pause   `membership.wake`                                        anything
     unchecked file     `restore`                                                pages
+    unknown slots      `stale_check`         wait                wait
     unchecked outage   `stale_check`                                            pages and copies
     doubt              `stale_check`         skip older values   are refused    comparisons, or those   are removals
 
@@ -23,7 +24,7 @@ from zephyr.protocol.operations import Refusal
 from zephyr.protocol.peer import Status
 from zephyr.store.record import VERSION_BYTES, record_is_tombstone
 
-Reason: TypeAlias = Literal["drop", "unanswered pause", "unchecked file", "unchecked outage", "doubt"]
+Reason: TypeAlias = Literal["drop", "unanswered pause", "unchecked file", "unknown slots", "unchecked outage", "doubt"]
 PeerUse: TypeAlias = Literal["pages", "copies", "evidence", "comparisons"]
 """A peer fetches whole slots, or listed keys; it checks its state file; or it compares its keys with this node's."""
 
@@ -34,6 +35,7 @@ REFUSED: Final[dict[Reason, tuple[tuple[PeerUse, ...], Refusal]]] = {
     # A drop is about to begin. A peer that has dropped its own values sooner would get them back from here.
     "unanswered pause": (_ALL, _MAY_BE_STALE),
     "unchecked file": (("pages",), Refusal(Status.OVERLOADED, ("still checking the state file",))),
+    "unknown slots": ((), _MAY_BE_STALE),  # The node holds its ownership lease back.
     "unchecked outage": (("pages", "copies"), _MAY_BE_STALE),
     "doubt": (("comparisons",), _MAY_BE_STALE),
 }

@@ -11,12 +11,6 @@ from typing import Final
 from zephyr.chaos.sim.operations.steps import Sequence
 
 EXPECTED_FAILURES: Final[dict[str, str]] = {
-    # A paused owner that has kept its place keeps a deleted value, because another owner still has a newer tombstone or
-    # ghost. Reads and repair then take the value to the owner that has forgotten.
-    "4 pause:n4 resume": "silent",
-    "4 etcd-stop pause:n3 resume": "silent",
-    # The same kind of owner is being drained, and a new owner copies its deleted value.
-    "3 stop start-all term:n3@loading drain:n2@fetching add@fetching start:n3@fetching pause:n2@fetching": "silent",
     # A removed node brings a deleted value back, because no other owner has had the slot throughout. Nobody reports it.
     "4 pause:n1 drain:n2 drain:n3": "silent",
     "3-no-folder pause:n1 nothing term:n2 start:n2 term:n3 start:n3": "silent",
