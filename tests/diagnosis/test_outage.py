@@ -79,6 +79,16 @@ def test_a_previous_owner_that_copies_can_fail_requests_while_a_failed_one_keeps
     assert bool(with_outage(documents.survey(), [])[1]) == (bool(fault) and does_one_copy)
 
 
+def test_so_can_one_beside_a_hung_owner_that_only_the_previous_ring_has():
+    documents = Documents(4)
+    hang(documents, "n4")
+    STATES["catching up"](documents, "n2")
+    documents.ring.update(step="copy", former=["n1", "n2", "n4"])
+    survey = documents.survey()
+    survey.rows["n4"]["in_ring"] = False
+    assert with_outage(survey, [])[1] == "Some requests may fail until the ring has changed."
+
+
 def test_no_kind_of_finding_says_that_requests_work_while_they_fail():
     survey = stop(Documents(3), "n2", "n3").survey()
     for code in KINDS:

@@ -109,13 +109,14 @@ class _Owners:
         """Return whether too many are missing among the previous owners, who are needed until a change has ended.
 
         A member of neither ring may have been one of them, and have died, even if it runs again. Its slots then have
-        one owner less to spare. And while a member of the new ring is weak, one that copies may be waiting for slots
-        that it had before, as after its restart.
+        one owner less to spare. And while any owner is weak, one that copies may be waiting for slots that it had
+        before, as after its restart.
         """
         survey = self._survey
         former = [item for item in survey.own["ring"]["former"] if item in survey.rows]
         missing = [item for item in former if item in weak or self._is_absent(item) or self._is_doubtful(item)]
-        missing += [item for item in former if weak and item not in missing and self._is_copying(item)]
+        if weak or missing:
+            missing += [item for item in former if item not in missing and self._is_copying(item)]
         has_lost_one = any(item not in former and item not in self._zones for item in survey.rows)
         return len(missing) + has_lost_one > (min(survey.replicas, len(former)) - 1) // 2 and bool(missing)
 
