@@ -282,6 +282,7 @@ VERSION_9 = {
     ),
 }
 VERSION_10 = {
+    "forgotten with reports": (op.AskForgotten(5, True, "pause"), op.ForgottenSlots(b"", LOSS)),
     "ranges with spreads": (
         op.PullRanges(SLOT.to_bytes(8) + bytes(12), b"", has_room=True, lists_all=False, wants_grades=True),
         op.RangePage(b"", 2, bytes(16), b"", False, bytes([proof_of(COMPLETE, 3), proof_of(SAVED, 7)]), LOSS),

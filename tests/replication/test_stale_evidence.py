@@ -9,6 +9,7 @@ from msgspec import ValidationError
 from zephyr.protocol.operations import CheckKeys
 from zephyr.replication.repair.stale_evidence import (
     ABSENT,
+    DOUBTED,
     KNOWN,
     OUTDATED,
     UNSURE,
@@ -37,7 +38,7 @@ def test_a_key_is_absent_only_at_a_whole_owner_without_a_value_or_a_later_remova
     store = OneKey(
         record, version if kind in ("ghost", "flush") else bytes(16), version if kind == "flush" else bytes(16)
     )
-    reply = tell_of_keys(CheckKeys((b"key",), ASKED), store, lambda _slot: is_whole, NOW_MS)
+    reply = tell_of_keys(CheckKeys((b"key",), ASKED), store, lambda _slot: is_whole, lambda *_: False, NOW_MS)
     if kind == "value" or (kind != "nothing" and version == ASKED):
         assert reply.statements == bytes([KNOWN])
     elif kind != "nothing" and version == NEWER:
@@ -46,12 +47,22 @@ def test_a_key_is_absent_only_at_a_whole_owner_without_a_value_or_a_later_remova
         assert reply.statements == bytes([ABSENT if is_whole and kind != "ghost" else UNSURE])
 
 
-def test_a_newer_removal_refutes_a_value_whatever_the_other_owners_say():
-    for other, has_witnesses in product((UNSURE, KNOWN, ABSENT, OUTDATED), (False, True)):
-        assert is_stale([other, OUTDATED], has_witnesses=has_witnesses)
-        assert is_stale([other], has_witnesses=has_witnesses) == (
-            other == OUTDATED or (has_witnesses and other != KNOWN)
-        )
+def test_a_value_in_doubt_is_told_apart_from_a_trusted_one():
+    store = OneKey(pack_record(ASKED, b"v"), bytes(16))
+    reply = tell_of_keys(CheckKeys((b"key",), ASKED), store, lambda _slot: True, lambda *_: True, NOW_MS)
+    assert reply.statements == bytes([DOUBTED])
+
+
+@pytest.mark.parametrize("other", [UNSURE, KNOWN, ABSENT, OUTDATED, DOUBTED])
+def test_a_newer_removal_refutes_a_value_whatever_the_other_owners_say(other):
+    assert is_stale([other, OUTDATED], has_witnesses=False, is_unreported=False)
+
+
+def test_witnesses_refute_a_value_unless_another_owner_confirms_it():
+    for other, is_unreported in product((UNSURE, KNOWN, ABSENT, DOUBTED), (False, True)):
+        confirms = other == KNOWN or (other, is_unreported) == (DOUBTED, False)
+        assert is_stale([ABSENT, other], has_witnesses=True, is_unreported=is_unreported) != confirms
+        assert not is_stale([ABSENT, other], has_witnesses=False, is_unreported=is_unreported)
 
 
 @pytest.mark.parametrize("sign", [None, "evictions", "refused", "is_nearly_full"])
@@ -62,7 +73,9 @@ def test_each_sign_of_a_full_store_counts_as_an_eviction(sign):
 
 def test_a_key_without_its_version_is_refused():
     with pytest.raises(ValidationError):
-        tell_of_keys(CheckKeys((b"one", b"two"), ASKED), OneKey(None, b""), lambda _slot: True, NOW_MS)
+        tell_of_keys(
+            CheckKeys((b"one", b"two"), ASKED), OneKey(None, b""), lambda _slot: True, lambda *_: False, NOW_MS
+        )
 
 
 def test_no_drop_is_without_a_witness_and_a_node_that_has_kept_its_place_needs_all():

@@ -84,7 +84,7 @@ class BackgroundRepair:
         self._stranded: set[NodeId] = set()
         """The members that stop without a hand-off, for which a comparison has begun."""
         self.restore = Restore(transfers, self.rebalancing)
-        self.stale_check = StaleCheck(settings.id, transfers, self.rebalancing, self.restore, now)
+        self.stale_check = StaleCheck(settings, transfers, self.rebalancing, self.restore, now)
         self._use_reports = UseReports(transfers, self.rebalancing)
         self.cleanup = SlotCleanup(settings.id, store)
 

@@ -20,6 +20,7 @@ from zephyr.protocol.limits import FRAME_OVERHEAD_BYTES, PAGE_RANGES_MAX, RING_R
 from zephyr.protocol.member import Id
 from zephyr.protocol.model import NodeId
 
+ALL_SLOTS: Final = int.from_bytes(b"\xff" * (SLOTS // 8))
 RETENTION_MS: Final = 24 * 3600 * 1000
 INCIDENT_GAP_MS: Final = 30_000
 """Findings that are at most this far apart belong to one incident. Nodes that die together are not removed together."""
@@ -84,6 +85,16 @@ def slot_set(slots: Iterable[int]) -> int:
     for slot in slots:
         bits[slot >> 3] |= 1 << (slot & 7)
     return int.from_bytes(bits, "little")
+
+
+def as_bits(slots: int) -> bytes:
+    """Return a set in the form for `has_slot`: a bit for each slot, or no bytes if it is empty."""
+    return slots.to_bytes(SLOTS // 8, "little") if slots else b""
+
+
+def has_slot(bits: bytes, slot: int) -> bool:
+    """Return whether a set has a slot. A shift of the integer would copy all of it."""
+    return len(bits) > 0 and bits[slot >> 3] >> (slot & 7) & 1 == 1
 
 
 def slot_share(slots: int) -> float:

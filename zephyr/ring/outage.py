@@ -26,6 +26,12 @@ class Outage(NamedTuple):
         is_same_cluster = record.created_unix_ms == self.record.created_unix_ms
         return is_same_cluster and before is not None and place is not None and place.since == before.since
 
+    def is_fork(self, record: RingRecord) -> bool:
+        """Return whether a record does not descend from the last one before the outage, as after a split brain."""
+        older = [place.id for place in record.places if place.since <= self.record.number]
+        is_same_cluster = record.created_unix_ms == self.record.created_unix_ms
+        return not is_same_cluster or not all(self.has_stayed(node_id, record) for node_id in older)
+
     def joined(self, later: Outage) -> Outage:
         """Return one outage for this one and a later one."""
         return self._replace(

@@ -294,4 +294,5 @@ class Restore:
         return give_evidence(request, self._store, self._is_in_sync, versions if request.stop else None, unix_ms)
 
     def _is_in_sync(self, slot: int) -> bool:
-        return self._rebalancing.owns(slot) and self._rebalancing.is_in_sync(slot)
+        is_trusted = not self._transfers.withheld.hides_doubted(slot)
+        return is_trusted and self._rebalancing.owns(slot) and self._rebalancing.is_in_sync(slot)

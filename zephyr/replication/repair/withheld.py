@@ -8,7 +8,11 @@ Five mechanisms find such values, and each enters its reason here. Whoever hands
     unchecked file     `restore`                                                pages
     unknown slots      `stale_check`         wait                wait
     unchecked outage   `stale_check`                                            pages and copies
-    doubt              `stale_check`         skip older values   are refused    comparisons, or those   are removals
+    doubt              `stale_check`         skip older values   are refused    comparisons             are removals
+
+Peers do get pages from a node in doubt, because its check waits until they are in sync. Such a page lacks the values in
+doubt, and those confirm no value of a state file. Only a slot that has lost data is given whole: nobody else may have
+its keys, and the report covers a stale one.
 
 A peer's request covers many slots, so it is refused while the reason holds for any slot. The hints from before a drop,
 or before an outage that has cost the node its place, stay removals for ever (`zephyr.replication.repair.hints`).
@@ -19,6 +23,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, Literal, TypeAlias
 
+from zephyr.protocol.loss_report import has_slot
 from zephyr.protocol.model import Version
 from zephyr.protocol.operations import Refusal
 from zephyr.protocol.peer import Status
@@ -57,6 +62,8 @@ class Withheld:
         self.in_doubt: set[int] = set()
         self.doubted_before: Version = b""
         """The values of those slots below this version have yet to be checked after an outage."""
+        self.unreported = b""
+        """Those of these slots that have lost no data while this node was without its place."""
         self.hints_before: Version = b""
         """No check covers hints. So once this node has lost its place, those below this version go as removals."""
         self._conditions: dict[Reason, Callable[[], bool]] = {}
@@ -90,6 +97,10 @@ class Withheld:
         if len(self.in_doubt) == 0 or not record or slot not in self.in_doubt:
             return False
         return _is_value_before(record, self.doubted_before)
+
+    def hides_doubted(self, slot: int) -> bool:
+        """Return whether the values in doubt of a slot are in no page, and confirm no other owner's value."""
+        return has_slot(self.unreported, slot)
 
     def is_dropped(self, slot: int, record: bytes) -> bool:
         """Return whether a record is a value of the kind that this node drops, or has ever dropped."""
