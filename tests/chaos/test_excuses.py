@@ -28,7 +28,7 @@ WITHOUT_A_ROW = {
         "limits-and-edge-cases", "when-something-goes-wrong", "exceptions-to-the-guarantees", "8-atomic-updates",
         "12-when-one-failure-is-felt", "late-writes",
     },
-    "a summary of other sections": {"what-you-can-run-into"},
+    "summaries of other sections": {"what-you-can-run-into", "wrong-answers-without-a-report"},
     "known bugs, which no judge excuses": {"when-changes-and-faults-pile-up"},
     "cases that no judge meets": {
         "3-last-write-wins", "11-fresh-near-caches", "13-fresh-copies-in-python", "other-cases-without-protection",

@@ -6,11 +6,18 @@ they have removed it. `zephyr.replication.repair.stale_check` then looks for the
 A node cannot tell a cut from the death of the others. So each suspicion begins an outage, which has no effect unless
 this node loses its place. A cut began after the last packet from any suspect. Further suspects make that time more
 exact, until they are half of the ring.
+
+A node whose clocks have stood still notices nothing. So losing its place is itself evidence of an outage, unless it is
+leaving, has handed its data over for a drain, or meets a forked ring. That outage began at most `--lease-ttl` of
+running time ago, and lasts until now. The wall clock may have been corrected meanwhile, so each past time comes from a
+reading that was kept.
 """
 
 from __future__ import annotations
 
+from collections import deque
 from math import inf
+from typing import Final
 
 from zephyr.config import Settings
 from zephyr.gossip.swim import Swim
@@ -20,28 +27,47 @@ from zephyr.ring.outage import Outage
 from zephyr.ring.record import RingRecord
 from zephyr.store.record import CLOCK_DRIFT_MAX_MS
 
+READINGS_MAX: Final = 128
+"""They reach back for 25 lease times, because a large ring takes long to suspect half of its members."""
+READINGS_PER_LEASE: Final = 5
+
 
 class OutageWatch:
     """Follows this node's pauses and suspicions, and says when its values must be checked."""
 
-    def __init__(self, settings: Settings, swim: Swim) -> None:
+    def __init__(self, settings: Settings, swim: Swim, now: Instant) -> None:
         self._own_id = settings.id
         self._lasts_s = settings.lease_ttl
         self._swim = swim
+        self._readings = deque([now], READINGS_MAX)
+        self._placed: RingRecord | None = None
+        """The newest record, if this node has a place in it."""
         self._last: Outage | None = None
         self._ends_s = inf
         """When the last outage ceases to count; inf while a member is not heard."""
         self._is_cut_off = False
         """Whether half of the ring or more is silent."""
+        self._was_cut_off = False
+        """Whether that was so at any time of the last outage."""
+
+    def read_clocks(self, now: Instant) -> None:
+        """Keep a reading of the clocks, if one is due."""
+        if now.monotonic_s >= self._readings[-1].monotonic_s + self._lasts_s / READINGS_PER_LEASE:
+            self._readings.append(now)
+
+    def _earliest_unix_ms(self, monotonic_s: float) -> int:
+        """Return the least time that any member's wall clock can have shown at a past moment."""
+        reading = next((it for it in reversed(self._readings) if it.monotonic_s <= monotonic_s), self._readings[0])
+        return reading.unix_ms + round((monotonic_s - reading.monotonic_s) * 1000) - CLOCK_DRIFT_MAX_MS
 
     def on_pause(self, pause: LongPause, record: RingRecord | None) -> Outage | None:
         """Return the outage that a pause is. `record` is the newest from before it."""
         if record is None or record.owner_place(self._own_id) is None:
             return None
-        began_ms = pause.began_unix_ms
-        doubted_ms = max(began_ms + CLOCK_DRIFT_MAX_MS, pause.ended_unix_ms - CLOCK_DRIFT_MAX_MS)
-        outage, last = Outage(began_ms - CLOCK_DRIFT_MAX_MS, doubted_ms, record, is_pause=True), self._last
-        if last is None or pause.ended_s - pause.length_s >= self._ends_s:
+        began_s, last = pause.ended_s - pause.length_s, self._last
+        doubted_ms = max(pause.began_unix_ms + CLOCK_DRIFT_MAX_MS, pause.ended_unix_ms - CLOCK_DRIFT_MAX_MS)
+        outage = Outage(self._earliest_unix_ms(began_s), doubted_ms, record, is_pause=True)
+        if last is None or began_s >= self._ends_s:
             self._last = outage
         elif last.is_pause:
             self._last = last.joined(outage)
@@ -51,23 +77,50 @@ class OutageWatch:
         return outage
 
     def on_view(self, view: ClusterView, record: RingRecord | None, now: Instant) -> Outage | None:
-        """Return the last outage, if it has now cost this node its place."""
+        """Return the outage that has now cost this node its place, if any."""
         last = self._last if now.monotonic_s < self._ends_s else None
-        if record is None or (last is not None and not last.has_stayed(self._own_id, record)):
-            self._last = None
-            return None if last is None else last._replace(has_lost_place=True)
+        unnoticed = None if record is None else self._unnoticed(view, record, now)
+        if record is None or unnoticed is not None or (last is not None and not last.has_stayed(self._own_id, record)):
+            self._last, outage = None, self._extended(last, unnoticed)
+            return None if outage is None else outage._replace(has_lost_place=True)
         members = [row for row in view.members if row.in_ring]
         silent = [row for row in members if row.gossip != "alive"]
+        self._was_cut_off = self._was_cut_off and last is not None
         if last is None or not (last.is_pause or self._is_cut_off):
-            last = self._cut([row.member.id for row in silent if row.gossip != "left"], record, now) or last
+            last = self._cut([row.member.id for row in silent if row.gossip != "left"], record) or last
         self._last, self._is_cut_off = last, 2 * len(silent) >= len(members)
+        self._was_cut_off = self._was_cut_off or self._is_cut_off
         self._ends_s = inf if silent else min(self._ends_s, now.monotonic_s + self._lasts_s)
         return None
 
-    def _cut(self, suspects: list[NodeId], record: RingRecord, now: Instant) -> Outage | None:
+    def _unnoticed(self, view: ClusterView, record: RingRecord, now: Instant) -> Outage | None:
+        """Follow this node's place. Return the outage that it must assume, if it has just lost that."""
+        own_id, placed = self._own_id, self._placed
+        self._placed = None if record.owner_place(own_id) is None else record
+        if placed is None or placed is record:
+            return None
+        since_ms = self._earliest_unix_ms(now.monotonic_s - self._lasts_s)
+        outage = Outage(since_ms, now.unix_ms + CLOCK_DRIFT_MAX_MS, placed, is_pause=True)
+        if outage.has_stayed(own_id, record) or outage.is_fork(record):
+            return None
+        is_leaving = any(row.member.id == own_id and row.member.state != "serving" for row in view.members)
+        is_drained = placed.is_handing_over(own_id) and own_id in record.admin_commands.drained
+        return None if is_leaving or is_drained else outage
+
+    def _extended(self, last: Outage | None, unnoticed: Outage | None) -> Outage | None:
+        """Return one outage for both. The clocks may have stood still after the one that this node has noticed."""
+        if last is None or unnoticed is None:
+            return last or unnoticed
+        if last.is_pause:
+            return last.joined(unnoticed)
+        if self._was_cut_off:  # What it has written during the cut may be at no other owner.
+            return last
+        return last.joined(unnoticed)._replace(since_unix_ms=min(last.since_unix_ms, unnoticed.since_unix_ms))
+
+    def _cut(self, suspects: list[NodeId], record: RingRecord) -> Outage | None:
         """Return the outage that began when this node last heard one of the members that it suspects."""
         heard_s = max((status.heard_s for status in map(self._swim.status, suspects) if status), default=-inf)
         if heard_s == -inf or record.owner_place(self._own_id) is None:
             return None
-        since_ms = now.unix_ms - round((now.monotonic_s - heard_s) * 1000) - CLOCK_DRIFT_MAX_MS
+        since_ms = self._earliest_unix_ms(heard_s)
         return Outage(since_ms, since_ms, record, is_pause=False)

@@ -8,10 +8,15 @@ from tests.support.simulation.cluster import gossip_seeds, node_ids, start_clust
 from tests.support.simulation.restarts import forget_deletions, start_and_sync, stop_and_save
 from zephyr.protocol import features
 from zephyr.protocol.model import ReadRequest, ScanCursor, ScanRequest, WriteRequest
-from zephyr.protocol.operations import Compare, Fetch
+from zephyr.protocol.operations import CheckKeys, Compare, Fetch, PullRanges, RangePage, Vouch, Vouched
+from zephyr.protocol.pages import unpack_page
 from zephyr.protocol.peer import Operation, Status
 from zephyr.redis.requests import request_for
+from zephyr.replication.loss.grades import PARTIAL
 from zephyr.replication.repair import stale_check
+from zephyr.replication.repair.restore_evidence import NOTHING
+from zephyr.replication.repair.stale_evidence import DOUBTED
+from zephyr.ring.outage import Outage
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import pack_record, record_value
 
@@ -118,6 +123,39 @@ def test_a_sole_copy_goes_only_in_a_slot_where_a_version_from_the_pause_was_forg
     assert found(cluster, [SOLE, ELSEWHERE]) == [ELSEWHERE]
 
 
+@pytest.mark.nightly(but=["etcd-3-late"])
+@pytest.mark.parametrize("corrects_after_s", [0.0, 1.0], ids=["at once", "late"])
+@pytest.mark.parametrize("replicas", [2, 3])
+@pytest.mark.parametrize("has_etcd", [True, False], ids=["etcd", "no etcd"])
+def test_a_node_whose_clocks_stood_still_brings_no_deleted_value_back(has_etcd, replicas, corrects_after_s):
+    cluster = cluster_of(has_etcd=has_etcd, replicas=replicas)
+    cluster.suspend("n1", corrects_after_s)
+    until_removed(cluster, "n1")
+    delete_and_forget(cluster)
+    cluster.wait(10)
+    wake(cluster, "n1")
+    cluster.wait(corrects_after_s)
+    assert found(cluster, DELETED + KEPT) == KEPT
+
+
+def test_a_value_that_is_written_again_during_the_check_is_not_dropped():
+    cluster = cluster_of()
+    sleep_until_removed(cluster, "n1")
+    delete_and_forget(cluster)
+    node, key, send = cluster.node("n1"), DELETED[0], cluster._send
+
+    def write_again(caller, call):
+        if call.operation == Operation.CHECK_KEYS and key in call.arguments[0]:
+            now_ms = cluster.instant().unix_ms
+            node.store.apply(key_slot(key), key, pack_record(node.clock.stamp(now_ms + 1000), b"new"), now_ms)
+        send(caller, call)
+
+    cluster._send = write_again
+    dropped = drops_at(cluster, "n1")
+    wake(cluster, "n1")
+    assert set(dropped) == set(DELETED[1:])
+
+
 def test_a_value_that_one_other_owner_has_is_not_dropped():
     cluster = cluster_of()
     sleep_until_removed(cluster, "n1")
@@ -144,8 +182,9 @@ def test_an_owner_that_has_restarted_is_a_witness_only_in_its_old_place(keeps_pl
 
 
 @pytest.mark.nightly
-def test_owners_that_were_all_removed_in_turn_merge_their_values():
-    cluster = cluster_of()
+@pytest.mark.parametrize("version", [features.HEIRS - 1, features.HEIRS])
+def test_owners_that_were_removed_in_turn_are_heirs(version):
+    cluster = cluster_of(version_max=version)
     leave_only_at(cluster, [SOLE], "n1")
     sleep_until_removed(cluster, "n1")
     delete_and_forget(cluster)
@@ -155,7 +194,7 @@ def test_owners_that_were_all_removed_in_turn_merge_their_values():
         cluster.resume(node_id)
         cluster.until(lambda: cluster.is_serving(["n2", "n3"]) and cluster.node("n2").record.step == "settled")
     wake(cluster, "n1")
-    assert found(cluster, [SOLE]) == [SOLE]
+    assert found(cluster, [SOLE, *DELETED, *KEPT]) == [SOLE, *DELETED] * (version < features.HEIRS) + KEPT
 
 
 def test_owners_that_were_paused_together_lose_nothing_by_the_restart_of_their_successor():
@@ -259,6 +298,157 @@ def test_a_node_keeps_all_its_values_with(options):
     assert found(cluster, DELETED) == own != []
 
 
+# --- a node that finds no owner from before its pause ---------------------------------------------------
+
+
+def replace_in_turn(cluster, *hosts):
+    """Restart nodes without state folders, while n1 is away."""
+    for node_id in hosts:
+        cluster.leave(node_id)
+        cluster.until(lambda node_id=node_id: not cluster.is_running(node_id))
+        cluster.restart(node_id)
+        cluster.wait(0.1)
+        until_removed(cluster, "n1")
+
+
+def away_during_a_rolling_restart(**options):
+    cluster = cluster_of(shutdown_delay=0.1, **options)
+    leave_only_at(cluster, [ELSEWHERE], "n1")
+    sleep_until_removed(cluster, "n1")
+    delete_and_forget(cluster)
+    replace_in_turn(cluster, "n2", "n3")
+    return cluster
+
+
+@pytest.mark.nightly(but=["etcd"])
+@pytest.mark.parametrize("has_etcd", [True, False], ids=["etcd", "no etcd"])
+def test_heirs_refute_deleted_values_and_sole_copies(has_etcd):
+    cluster = away_during_a_rolling_restart(has_etcd=has_etcd)
+    wake(cluster, "n1")
+    assert found(cluster, [ELSEWHERE, *DELETED, *KEPT]) == KEPT
+
+
+def test_a_node_that_joins_beside_the_returning_one_gets_no_value_in_doubt():
+    cluster = away_during_a_rolling_restart()
+    cluster.copy_s = 1.0
+    cluster.resume("n1")
+    node = cluster.node("n1")
+    cluster.until(lambda: node.stale_check.stage == "catching up")
+    cluster.restart("n3")
+    cluster.wait(0.1)
+    until_whole(cluster)
+    assert found(cluster, DELETED + KEPT) == KEPT
+
+
+def test_a_value_in_doubt_confirms_no_saved_one_and_proves_no_copy_whole():
+    cluster = away_during_a_rolling_restart()
+    send, node = cluster._send, cluster.node("n1")
+    cluster._send = lambda caller, call: call.operation == Operation.CHECK_KEYS or send(caller, call)
+    cluster.resume("n1")
+    cluster.until(lambda: node.stale_check.stage == "last round" and not node.rebalancing.audit.unjudged)
+
+    def ask(operation, request):
+        return node.serve_peer(operation, request.encode(), node.view.version, cluster.instant())[1]
+
+    version = node.store.stored(key_slot(SOLE), SOLE)[:16]
+    assert Vouched.decode(ask(Operation.VOUCH, Vouch((SOLE,), version, ""))).statements == bytes([NOTHING])
+    assert Vouched.decode(ask(Operation.CHECK_KEYS, CheckKeys((SOLE,), version))).statements == bytes([DOUBTED])
+    pull = PullRanges(key_slot(SOLE).to_bytes(8) + bytes(12), b"", has_room=True, lists_all=False, wants_grades=True)
+    page = RangePage.decode(ask(Operation.PULL_RANGES, pull))
+    assert ([key for part in unpack_page(page.parts) for key in part.entries], page.grades) == ([], bytes([PARTIAL]))
+
+
+@pytest.mark.nightly(but=["current"])
+@pytest.mark.parametrize("is_current", [True, False], ids=["current", "expired"])
+def test_heirs_that_have_inherited_nothing_do_not_testify_while_the_report_is(is_current):
+    cluster = cluster_of()
+    sleep_until_removed(cluster, "n1")
+    cluster.crash("n2")
+    cluster.crash("n3")
+    cluster.start("n4")
+    cluster.until(lambda: cluster.is_serving(["n4"]) and cluster.node("n4").rebalancing.audit.is_idle)
+    log = cluster.node("n4").rebalancing.audit.log
+    log.reports = log.reports * is_current
+    cluster.resume("n1")
+    cluster.until(lambda: cluster.is_serving(["n1", "n4"]) and cluster.node("n1").record.step == "settled")
+    assert found(cluster, KEPT) == KEPT * is_current
+
+
+@pytest.mark.nightly
+def test_two_nodes_that_return_together_do_not_confirm_each_other():
+    cluster = cluster_of(4)
+    sleep_until_removed(cluster, "n1")
+    cluster.stop("n4")
+    until_removed(cluster, "n1", "n4")
+    delete_and_forget(cluster)
+    send = cluster._send
+    cluster._send = lambda caller, call: call.operation == Operation.FORGOTTEN or send(caller, call)
+    cluster.resume("n1")
+    cluster.resume("n4")
+    cluster.until(lambda: all(len(cluster.node(node_id).ring.members) == 4 for node_id in cluster.hosts))
+    cluster._send = send
+    until_whole(cluster)
+    assert found(cluster, DELETED + KEPT) == KEPT
+
+
+@pytest.mark.nightly
+def test_an_owner_that_gave_a_slot_away_and_got_it_back_has_forgotten_there():
+    cluster = cluster_of(shutdown_delay=0.1, replicas=2, memory=1 << 20)
+    keys = [b"key-%d" % number for number in range(60)]
+    write(cluster, keys, quorum="all")
+    sleep_until_removed(cluster, "n1")
+    cluster.start_nodes("n4", "n5")
+    until_removed(cluster, "n1")
+    write(cluster, keys, is_deletion=True)
+    write(cluster, [b"many/%d" % number for number in range(3000)], is_deletion=True)
+    for node_id in ("n4", "n5"):
+        cluster.leave(node_id)
+        cluster.until(lambda node_id=node_id: not cluster.is_running(node_id))
+    cluster.resume("n1")
+    cluster.until(lambda: cluster.is_serving(node_ids(3)) and cluster.node("n1").record.step == "settled")
+    assert found(cluster, keys) == []
+
+
+def keys_after_a_split(restarted, pause_s, **options):
+    """Return the keys that are left when the larger side has lost a split without etcd."""
+    cluster = cluster_of(5, has_etcd=False, shutdown_delay=0.1, memory=1 << 20, **options)
+    winners, losers = ("n1", "n2"), ("n3", "n4", "n5")
+    older, newer = ([b"%b-%d" % (age, number) for number in range(60)] for age in (b"older", b"newer"))
+    write(cluster, older, quorum="all")
+    cluster.split(*winners)
+    cluster.until(lambda: cluster.is_serving(winners) and cluster.is_serving(losers))
+    cluster.wait(4)
+    write(cluster, newer, by="n3")
+    for node_id in ("n5", *restarted, *restarted):  # The ring with more changes wins.
+        cluster.leave(node_id)
+        cluster.until(lambda node_id=node_id: not cluster.is_running(node_id))
+        cluster.restart(node_id)
+        cluster.until(lambda: cluster.is_serving(winners) and cluster.is_serving(losers))
+        cluster.wait(1)
+    assert cluster.node("n1").record.version > cluster.node("n3").record.version
+    for node_id in losers if pause_s else ():
+        cluster.pause(node_id, pause_s)
+    cluster.heal()
+    cluster.wait(2.1)
+    until_whole(cluster)
+    assert found(cluster, older) == older
+    return found(cluster, newer)
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("pause_s", [0, 2])
+def test_the_members_of_a_forked_ring_are_no_heirs(pause_s):
+    without_heirs = keys_after_a_split(["n1"], pause_s, replicas=2, version_max=features.HEIRS - 1)
+    assert keys_after_a_split(["n1"], pause_s, replicas=2) == without_heirs
+    assert len(without_heirs) > 40
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("pause_s", [0, 2])
+def test_the_reports_of_a_split_protect_its_keys_when_restarts_have_hidden_the_fork(pause_s):
+    assert len(keys_after_a_split(["n1", "n2"], pause_s)) == 60
+
+
 # --- a node that has kept its place ---------------------------------------------------------------------
 
 
@@ -301,6 +491,32 @@ def test_a_node_that_has_kept_its_place_drops_only_what_all_other_owners_lack(ob
     node = cluster.node("n1")
     held = [key for key in (*DELETED, SOLE) if node.store.values.get(key_slot(key), key)]
     assert (node.stale_check.stage, held) == ("over", [SOLE] if obstacle == "nothing" else [*DELETED, SOLE])
+
+
+def test_a_node_that_has_kept_its_place_drops_what_one_owner_refutes_although_the_other_has_forgotten():
+    cluster = cluster_of(hint_window=0.5)
+    sleep_through_deletions_without_etcd(cluster)
+    key, node, now_ms = DELETED[0], cluster.node("n3"), cluster.instant().unix_ms
+    node.store.apply(key_slot(key), key, pack_record(node.clock.stamp(now_ms), b"", tombstone=True), now_ms)
+    dropped = drops_at(cluster, "n1")
+    cluster.resume("n1")
+    assert found(cluster, DELETED + KEPT, quorum=None) == KEPT
+    assert key in dropped
+
+
+def test_a_node_that_has_kept_its_place_keeps_what_a_removed_owner_may_have_acknowledged():
+    cluster = cluster_of()
+    node, send, now_ms = cluster.node("n1"), cluster._send, cluster.instant().unix_ms
+    cluster._send = lambda caller, call: call.operation == Operation.FORGOTTEN or send(caller, call)
+    node.stale_check.begin(Outage(now_ms, now_ms, node.record, is_pause=True))
+    cluster.wait(0.1)
+    delete_and_forget(cluster)
+    cluster.crash("n3")
+    cluster.until(lambda: "n3" not in node.record.ids)
+    leave_only_at(cluster, [SOLE], "n1")
+    dropped, cluster._send = drops_at(cluster, "n1"), send
+    cluster.until(lambda: node.stale_check.stage == "over")
+    assert SOLE not in dropped
 
 
 @pytest.mark.nightly

@@ -11,18 +11,6 @@ from typing import Final
 from zephyr.chaos.sim.operations.steps import Sequence
 
 EXPECTED_FAILURES: Final[dict[str, str]] = {
-    # A removed node brings a deleted value back, because no other owner has had the slot throughout. Nobody reports it.
-    "4 pause:n1 drain:n2 drain:n3": "silent",
-    "3-no-folder pause:n1 nothing term:n2 start:n2 term:n3 start:n3": "silent",
-    "4 pause:n1 drain:n2 kill:n3@switch": "silent",
-    "4 pause:n1 drain:n2 term:n3@switch+": "silent",
-    "3 cut-etcd:n1 pause:n2 etcd-start drain:n1@copy add kill:n3 etcd-stop@switch": "silent",
-    "4 pause:n1 kill:n4 start:n4@switch add term:n2@copy+ drain:n5 kill:n3@switch": "silent",
-    # A node whose clocks have stood still notices no pause, so it checks none of its values after its removal.
-    "3 suspend:n1 resume": "revived",
-    "3 suspend-late:n1 resume": "revived",
-    "3-no-etcd suspend:n1 nothing resume": "revived",
-    "3-no-folder suspend-late:n1 resume": "revived",
     # A node that returns from a handoff that ran out of time reports only a part of what is lost.
     "3-one-copy term:n2 term:n3@stopping pause:n1@copy kill:n1 etcd-stop start:n3 etcd-start@loading": "silent",
     # Without etcd, nodes that start empty join the old ring of a member that has slept through its removal.

@@ -1,0 +1,219 @@
+"""When a node counts as having missed writes, and from when until when."""
+
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+
+from zephyr.chaos.sim.faults import SETTINGS
+from zephyr.membership.outages import OutageWatch
+from zephyr.membership.ownership import LongPause
+from zephyr.protocol.model import Instant
+from zephyr.ring.outage import Outage
+from zephyr.ring.record import Place, PreviousRing, RingRecord
+from zephyr.store.record import CLOCK_DRIFT_MAX_MS as DRIFT
+
+LEASE_S, EPOCH_MS, HOUR_MS = 5, 1_700_000_000_000, 3_600_000
+ALL = {"me": 1, "b": 1, "c": 1, "d": 1}
+WITHOUT_ME = {"b": 1, "c": 1, "d": 1}
+
+
+def places(since):
+    return tuple(Place(node_id, 1.0, "", number) for node_id, number in since.items())
+
+
+def ring(number, since, *, created=1, former=None, drained=()):
+    previous = former and PreviousRing(places(former), None, ())
+    step, commands = "switch" if former else "settled", SimpleNamespace(drained=drained)
+    return RingRecord(created, number, places(since), None, step, previous, "b", "", b"", commands)
+
+
+FIRST, REMOVED = ring(3, ALL), ring(6, WITHOUT_ME)
+
+
+class Watched:
+    """A watch with its clocks. Members are heard until they fall silent."""
+
+    def __init__(self):
+        self.now_s = self.ahead_ms = 0
+        self.record, self.state, self.silent, self.gossip = FIRST, "serving", {}, "suspect"
+        swim = SimpleNamespace(status=lambda node_id: SimpleNamespace(heard_s=self.silent[node_id]))
+        self.watch = OutageWatch(replace(SETTINGS, id="me", lease_ttl=LEASE_S), swim, self.now)
+        self.run(20)
+
+    @property
+    def now(self):
+        return Instant(monotonic_s=self.now_s, unix_ms=self.wall(self.now_s))
+
+    def wall(self, monotonic_s):
+        return EPOCH_MS + self.ahead_ms + round(1000 * monotonic_s)
+
+    def see(self, record):
+        self.record = record
+        rows = [
+            SimpleNamespace(
+                member=SimpleNamespace(id=node_id, state=self.state if node_id == "me" else "leaving"),
+                in_ring=node_id in ALL,
+                gossip=self.gossip if node_id in self.silent else "alive",
+            )
+            for node_id in (*ALL, "stranger")
+        ]
+        self.watch.read_clocks(self.now)
+        return self.watch.on_view(SimpleNamespace(members=rows), record, self.now)
+
+    def run(self, seconds):
+        for _ in range(2 * seconds):
+            self.now_s += 0.5
+            assert self.see(self.record) is None
+
+    def pause(self, seconds):
+        self.now_s += seconds
+        return self.watch.on_pause(LongPause(self.now_s, self.now.unix_ms, seconds), self.record)
+
+    def lose(self, *members):
+        self.silent |= dict.fromkeys(members, self.now_s)
+        self.run(1)
+
+
+def at(seconds):
+    return EPOCH_MS + round(1000 * seconds)
+
+
+def test_a_ring_has_forked_if_it_is_another_clusters_or_has_an_older_place_that_the_last_one_lacks():
+    outage = Outage(0, 0, FIRST, is_pause=True)
+    assert not any(map(outage.is_fork, (FIRST, REMOVED, ring(9, {"b": 1, "c": 4, "new": 4}), ring(9, {}))))
+    forks = (ring(9, {"new": 4}, created=2), ring(9, {"b": 1, "new": 3}), ring(9, {"b": 2}), ring(9, {"new": 2}))
+    assert all(map(outage.is_fork, forks))
+
+
+def test_a_pause_allows_for_clock_drift_at_both_ends():
+    assert Watched().pause(8) == Outage(at(20) - DRIFT, at(28) - DRIFT, FIRST, is_pause=True)
+    assert Watched().pause(DRIFT / 1000).doubted_unix_ms == at(20) + DRIFT
+
+
+def test_a_pause_is_dated_by_the_clock_from_before_it():
+    node = Watched()
+    node.ahead_ms = HOUR_MS
+    assert node.pause(8)[:2] == (at(20) - DRIFT, at(28) + HOUR_MS - DRIFT)
+
+
+@pytest.mark.parametrize("record", [None, REMOVED])
+def test_a_pause_without_a_place_is_no_outage(record):
+    node = Watched()
+    node.see(record)
+    assert node.pause(8) is None
+
+
+@pytest.mark.parametrize("ahead_ms", [0, HOUR_MS], ids=["corrected later", "corrected at once"])
+@pytest.mark.parametrize("record", [REMOVED, ring(9, ALL | {"me": 8})], ids=["no place", "new place"])
+def test_an_unnoticed_outage_begins_a_lease_time_ago_by_a_kept_reading_and_lasts_until_now(record, ahead_ms):
+    node = Watched()
+    node.ahead_ms = ahead_ms
+    node.run(LEASE_S - 1)
+    since_ms, until_ms = at(19) - DRIFT, at(24) + ahead_ms + DRIFT
+    assert node.see(record) == Outage(since_ms, until_ms, FIRST, is_pause=True, has_lost_place=True)
+    node.run(1)
+
+
+def test_a_removal_counts_although_the_node_had_no_record_in_between():
+    node = Watched()
+    assert node.see(None) is None
+    assert node.see(REMOVED).record is FIRST
+
+
+@pytest.mark.parametrize("state", ["leaving", "stopping"])
+def test_a_leave_is_no_outage(state):
+    node = Watched()
+    node.state = state
+    assert node.see(REMOVED) is None
+
+
+@pytest.mark.parametrize("is_drained", [True, False])
+@pytest.mark.parametrize("has_handed_over", [True, False])
+def test_a_drain_is_no_outage_if_the_node_has_seen_its_end(has_handed_over, is_drained):
+    node = Watched()
+    if has_handed_over:
+        assert node.see(ring(5, WITHOUT_ME, former=ALL)) is None
+    outage = node.see(ring(6, WITHOUT_ME, drained=("me",) * is_drained))
+    assert (outage is None) == (has_handed_over and is_drained)
+
+
+@pytest.mark.parametrize("has_paused", [True, False])
+def test_a_forked_ring_starts_a_check_only_after_a_noticed_outage(has_paused):
+    node = Watched()
+    pause = node.pause(8)._replace(has_lost_place=True) if has_paused else None
+    assert node.see(ring(9, {"b": 1, "stranger": 2})) == pause
+
+
+def test_a_pause_counts_until_all_were_heard_for_a_lease_time():
+    for seconds, since_s in ((LEASE_S - 1, 20), (LEASE_S, 28)):
+        node = Watched()
+        node.pause(8)
+        node.run(seconds)
+        assert node.see(REMOVED)[:2] == (at(since_s) - DRIFT, at(28 + seconds) + DRIFT)
+
+
+def test_a_silent_member_keeps_a_pause_on_record_through_the_next():
+    node = Watched()
+    node.pause(8)
+    node.lose("b")
+    node.run(30)
+    node.pause(8)
+    node.now_s += 2 * LEASE_S
+    assert node.see(REMOVED).since_unix_ms == at(20) - DRIFT
+
+
+@pytest.mark.parametrize(("between_s", "since_s"), [(LEASE_S - 1, 20), (LEASE_S, 28 + LEASE_S)])
+def test_two_pauses_are_one_outage_while_the_first_counts(between_s, since_s):
+    node = Watched()
+    node.pause(8)
+    node.run(between_s)
+    node.pause(8)
+    assert node.see(REMOVED).since_unix_ms == at(since_s) - DRIFT
+
+
+@pytest.mark.parametrize("heals", [True, False])
+def test_no_value_from_a_cut_of_half_the_ring_is_in_doubt(heals):
+    node = Watched()
+    node.lose("b")
+    node.ahead_ms = HOUR_MS
+    node.silent["c"] = 20.5
+    node.run(1)
+    node.lose("d")
+    node.run(60)
+    node.pause(8)
+    if heals:
+        node.silent = {}
+        node.run(LEASE_S - 1)
+    assert node.see(REMOVED) == Outage(at(20.5) - DRIFT, at(20.5) - DRIFT, FIRST, is_pause=False, has_lost_place=True)
+
+
+@pytest.mark.parametrize(("seconds", "since_s"), [(1, 17), (30, 20)])
+def test_the_silence_of_one_member_does_not_hide_clocks_that_stood_still(seconds, since_s):
+    node = Watched()
+    node.lose("b")
+    node.run(seconds)
+    assert node.see(REMOVED) == Outage(at(since_s) - DRIFT, at(21 + seconds) + DRIFT, FIRST, False, has_lost_place=True)
+
+
+def test_nor_does_a_cut_that_is_over():
+    node = Watched()
+    node.lose("b", "c")
+    node.silent = {}
+    node.run(LEASE_S + 1)
+    node.lose("b")
+    assert node.see(REMOVED).doubted_unix_ms == node.now.unix_ms + DRIFT
+
+
+def test_a_pause_replaces_the_silence_of_one_member():
+    node = Watched()
+    node.lose("b")
+    node.pause(8)
+    assert node.see(REMOVED) == Outage(at(21) - DRIFT, at(29) + DRIFT, FIRST, is_pause=True, has_lost_place=True)
+
+
+def test_a_member_that_has_left_begins_no_cut():
+    node = Watched()
+    node.gossip = "left"
+    node.lose("b")
+    assert node.see(None) is None
