@@ -11,7 +11,8 @@ from typing import Final
 from zephyr.chaos.sim.operations.steps import Sequence
 
 EXPECTED_FAILURES: Final[dict[str, str]] = {
-    # A node that returns from a handoff that ran out of time reports only a part of what is lost.
+    # A sole owner cannot check its file while the target of its handoff hangs or is dead. Meanwhile it answers reads
+    # from its empty store, marked as unconfirmed. The keys come back later, so no report names their slots.
     "3-one-copy term:n2 term:n3@stopping pause:n1@copy kill:n1 etcd-stop start:n3 etcd-start@loading": "silent",
     # Without etcd, nodes that start empty join the old ring of a member that has slept through its removal.
     "4-no-etcd kill:n2 add@switch pause:n3@switch drain:n1 term:n1 term:n4 kill:n4@copy": "silent",
