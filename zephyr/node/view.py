@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from zephyr.config import Settings
+from zephyr.config import SLOTS, Settings
 from zephyr.documents.views import Observations
 from zephyr.gossip.death_certificates import DeathCertificate, ReportedDeath
 from zephyr.node.node import Node
@@ -247,7 +247,8 @@ class NodeView:
     def state_size(self) -> StateSize:
         """Begin to measure the state file that this node would save."""
         record = self._node.record
-        return StateSize(self._node.store, 0 if record is None else 2 * len(record.text))
+        # The header has the record, and may need a byte for the proof of each slot.
+        return StateSize(self._node.store, 0 if record is None else 2 * len(record.text) + SLOTS)
 
     @property
     def is_checking_state(self) -> bool:
