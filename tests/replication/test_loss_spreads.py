@@ -2,61 +2,11 @@
 
 import pytest
 
-from tests.support.replication.replicas import StoreNode, at, ring
+from tests.support.replication.audits import SLOT, Owner, first, full_stop, places
+from tests.support.replication.replicas import at, ring
 from zephyr.config import SLOTS
 from zephyr.protocol.features import SPREADS
 from zephyr.replication.loss.grades import COMPLETE, EMPTY, PARTIAL, SAVED, THINNED, proof_of
-from zephyr.ring.absence import Absence, MemberGeneration
-from zephyr.ring.record import Place, ReplicationConfig, first_record
-
-SLOT, EPOCH = 0, 7
-
-
-def places(*ids):
-    return [Place(node_id, 1.0, "", 0) for node_id in ids]
-
-
-def first(*ids, replicas=3, version=SPREADS):
-    return first_record(1000, places(*ids), ReplicationConfig(replicas, 64), "n2", "first", cluster_version=version)
-
-
-class Owner:
-    """The audit of n1, which follows ring records and judges one slot."""
-
-    def __init__(self, record, *, is_complete=True):
-        self.node = StoreNode("n1")
-        self.audit = self.node.rebalancing.audit
-        self.copies = self.audit.copies
-        self.follow(record)
-        if is_complete:
-            self.copies.complete([SLOT], (), at(0).unix_ms)
-
-    def follow(self, record):
-        replicas, self.record = record.config.replicas, record
-        former = record.former and ring(*[place.id for place in record.former.places], replicas=replicas)
-        self.audit.ring_changed(record, ring(*record.ids, replicas=replicas), former, EPOCH, at(1))
-
-    def judge(self, unfinished=(), **proofs):
-        self.audit.begin([SLOT], is_hand_over=True)
-        for source, proof in proofs.items():
-            self.audit.take_grades(source, self.record.version, {SLOT: proof}, at(1))
-        self.audit.end({SLOT})
-        self.audit.poll(set(unfinished), at(1))
-        return self.findings
-
-    def load(self, proofs):
-        self.node.rebalancing.resume([SLOT])
-        self.copies.recall(proofs)
-        self.copies.follow_file(is_intact=True)
-
-    @property
-    def findings(self):
-        return [(report.nodes, report.state_of(SLOT)) for report in self.audit.log.reports]
-
-
-def full_stop(record):
-    lives = tuple(MemberGeneration(node_id, EPOCH) for node_id in record.holder_ids)
-    return record.with_absence("n2", "full stop", Absence(lives, 300.0))
 
 
 @pytest.mark.parametrize(

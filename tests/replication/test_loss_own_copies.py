@@ -1,0 +1,188 @@
+"""What a node says of its own copies, as they are filled, thinned, given away, saved and loaded."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from tests.support.replication.replicas import ring
+from zephyr.config import SLOTS
+from zephyr.protocol.loss_report import LossReport, slot_set
+from zephyr.replication.loss.grades import COMPLETE, EMPTY, PARTIAL, SAVED, THINNED, THINNING, proof_of
+from zephyr.replication.loss.own_copies import OwnCopies
+
+SLOT, OTHER, LAST = 1, 2, SLOTS - 1
+TURNOVER = 17
+"""The count of evictions at which the store of these tests has evicted its five entries twice more."""
+
+
+@pytest.fixture
+def store():
+    store = SimpleNamespace(evictions=7, items=5, slots=[])
+    store.occupied_slots = lambda: store.slots
+    return store
+
+
+@pytest.fixture
+def resumed():
+    return set()
+
+
+@pytest.fixture
+def copies(store, resumed):
+    return OwnCopies("n2", store, resumed)
+
+
+def lost(*slots, first_ms=1000, last_ms=2000):
+    return LossReport(first_ms, last_ms, ("n3",), slot_set(slots), slot_set(slots))
+
+
+def test_data_makes_a_copy_partial_and_only_a_result_makes_it_complete(copies):
+    grades = [(copies.grade(LAST), copies.is_audited(LAST))]
+    for step in (copies.receive, copies.complete, copies.receive):
+        step([LAST], (), 0)
+        grades.append((copies.grade(LAST), copies.is_audited(LAST)))
+    assert grades == [(EMPTY, False), (PARTIAL, False), (COMPLETE, True), (COMPLETE, True)]
+    copies.interrupt()
+    assert (copies.grade(LAST), copies.is_audited(LAST)) == (THINNED, False)
+
+
+def test_a_file_counts_as_complete_only_once_its_check_has_dropped_nothing(copies, resumed):
+    resumed.update([SLOT, OTHER, LAST])
+    copies.receive([OTHER], (), 0)
+    copies.complete([LAST], (), 0)
+    assert [copies.grade(slot) for slot in (0, SLOT, OTHER, LAST)] == [EMPTY, SAVED, THINNED, COMPLETE]
+    copies.follow_file(is_intact=True)
+    copies.interrupt()
+    assert [copies.grade(slot) for slot in (0, SLOT, OTHER, LAST)] == [EMPTY, COMPLETE, COMPLETE, THINNED]
+    assert copies.for_file([SLOT, LAST])[SLOT :: LAST - SLOT] == bytes([COMPLETE, THINNED])
+
+
+def test_a_result_replaces_the_grade_from_the_file(copies, resumed):
+    resumed.add(SLOT)
+    copies.recall(bytes([proof_of(PARTIAL, 0)]))
+    assert copies.for_file([SLOT]) == bytes([PARTIAL])
+    copies.complete([SLOT], (), 0)
+    assert (copies.grade(SLOT), copies.for_file([SLOT])) == (COMPLETE, bytes([COMPLETE]))
+
+
+def test_a_file_without_whole_slots_has_no_proofs(copies):
+    assert copies.for_file([]) == b""
+
+
+@pytest.mark.parametrize("count", [1, SLOTS])
+def test_a_file_gives_no_grade_above_complete_and_narrows_no_spread(copies, resumed, count):
+    resumed.add(LAST)
+    copies.widen(3)
+    copies.recall(bytes([proof_of(7, 2)]) * count)
+    assert copies.for_file([LAST]) == bytes([proof_of(COMPLETE, 3)])
+    copies.recall(bytes([proof_of(THINNED, 4)]) * count)
+    assert copies.for_file([LAST]) == bytes([proof_of(THINNED, 4)])
+
+
+@pytest.mark.parametrize("count", [0, 2, SLOTS - 1, SLOTS + 1])
+def test_proofs_of_another_length_are_ignored(copies, resumed, count):
+    resumed.add(0)
+    copies.recall(bytes([proof_of(PARTIAL, 4)]) * count)
+    assert copies.for_file([0]) == bytes([COMPLETE])
+
+
+@pytest.mark.parametrize(("evictions", "grade"), [(7, THINNING), (TURNOVER, THINNING), (TURNOVER + 1, COMPLETE)])
+def test_copies_that_were_left_out_are_missed_until_the_store_has_turned_over_twice(copies, store, evictions, grade):
+    copies.complete([SLOT], (), 0)
+    copies.leave_out(["n1"])
+    store.evictions = evictions
+    assert (copies.grade(SLOT), copies.grade(OTHER)) == (grade, EMPTY)
+
+
+@pytest.mark.parametrize("last", ["n1", "n3"])
+def test_they_are_missed_until_each_other_member_was_compared(copies, last):
+    copies.complete([SLOT], (), 0)
+    copies.leave_out(["n1", "n2"])
+    copies.leave_out(["n3"])
+    copies.caught_up_with("n3" if last == "n1" else "n1")
+    assert copies.grade(SLOT) == THINNING
+    copies.caught_up_with(last)
+    assert copies.grade(SLOT) == COMPLETE
+
+
+@pytest.mark.parametrize("last", ["n1", "n3"])
+def test_after_a_change_of_the_ring_they_may_be_with_any_member(copies, last):
+    copies.complete([SLOT], (), 0)
+    copies.owners_changed(ring("n1", "n2", "n4"))
+    assert copies.grade(SLOT) == COMPLETE
+    copies.leave_out(["n4"])
+    copies.owners_changed(ring("n1", "n2", "n3"))
+    copies.leave_out([])
+    copies.caught_up_with("n3" if last == "n1" else "n1")
+    assert copies.grade(SLOT) == THINNED
+    copies.caught_up_with(last)
+    assert copies.grade(SLOT) == COMPLETE
+    copies.leave_out(["n1"])
+    assert copies.grade(SLOT) == THINNING
+
+
+@pytest.mark.parametrize(("evictions", "spread"), [(7, 3), (TURNOVER, 3), (TURNOVER + 1, 2)])
+def test_an_unheard_owner_keeps_only_its_slots_wide(copies, store, evictions, spread):
+    copies.complete([SLOT, OTHER], (), 0)
+    copies.widen(2)
+    copies.await_comparison([SLOT], ["n1"], 3)
+    store.evictions = evictions
+    assert (copies.spread(SLOT), copies.spread(OTHER)) == (spread, 2)
+    assert copies.spread_beyond(2, [SLOT, OTHER]) == ({SLOT} if spread == 3 else set())
+
+
+def test_unheard_owners_add_up_until_all_were_compared(copies):
+    copies.await_comparison([SLOT], ["n1"], 4)
+    copies.await_comparison([OTHER], ["n3"], 3)
+    copies.caught_up_with("n3")
+    assert (copies.spread(SLOT), copies.spread(OTHER)) == (4, 4)
+    copies.narrow([OTHER], 2)
+    assert (copies.spread(SLOT), copies.spread(OTHER)) == (4, 2)
+    copies.caught_up_with("n1")
+    copies.await_comparison([LAST], ["n3"], 1)
+    assert (copies.spread(SLOT), copies.spread(LAST)) == (0, 1)
+
+
+def test_only_slots_with_data_and_a_wider_spread_need_a_hand_over(copies):
+    copies.widen(3)
+    copies.receive([SLOT, OTHER, LAST], (), 0)
+    copies.narrow([OTHER], 2)
+    copies.narrow([LAST], 1)
+    assert [copies.spread_beyond(count, [0, SLOT, OTHER, LAST]) for count in (2, 3)] == [{SLOT}, set()]
+
+
+def test_a_slot_that_returns_is_partial_if_the_store_still_has_it(copies, store):
+    slots = [0, SLOT, OTHER, 3, LAST]
+    store.slots = [0, SLOT, OTHER, LAST]  # Slot 0 has only writes since this node became its owner.
+    copies.complete([SLOT, OTHER, 3, LAST], (), 0)
+    copies.keep_only({LAST})
+    copies.keep_only({LAST})
+    assert [copies.grade(slot) for slot in slots] == [EMPTY, EMPTY, EMPTY, EMPTY, COMPLETE]
+    copies.forget([OTHER])
+    copies.keep_only(set(slots))
+    assert [copies.grade(slot) for slot in slots] == [EMPTY, PARTIAL, EMPTY, EMPTY, COMPLETE]
+
+
+def test_an_owned_slot_keeps_its_grade_without_any_entry(copies):
+    copies.complete([SLOT], (), 0)
+    copies.keep_only({SLOT})
+    assert copies.grade(SLOT) == COMPLETE
+
+
+@pytest.mark.parametrize(("since_ms", "has_survived"), [(999, True), (1500, True), (2000, True), (2001, False)])
+def test_a_copy_has_survived_a_loss_if_it_had_data_by_then(copies, since_ms, has_survived):
+    copies.receive([SLOT, LAST], (), since_ms)
+    copies.complete([SLOT], (), 5000)
+    assert copies.survivors_of(lost(SLOT, OTHER)) == slot_set([SLOT] if has_survived else [])
+
+
+def test_a_copy_that_was_made_after_a_known_loss_has_not_survived_it(copies):
+    older, report = lost(3, first_ms=10, last_ms=20), lost(SLOT, OTHER, first_ms=2000)
+    copies.receive([SLOT, LAST], (older, older, report), 500)
+    copies.receive([OTHER], (older, older, report), 500)
+    assert copies.survivors_of(report) == 0
+    assert copies.survivors_of(lost(SLOT, LAST, first_ms=1500)) == slot_set([LAST]), "it was not known to be lost"
+    assert copies.survivors_of(lost(SLOT, first_ms=2001, last_ms=2001)) == slot_set([SLOT]), "that is a later loss"
+    copies.forget([SLOT])
+    copies.receive([SLOT], (report,), 500)
+    assert copies.survivors_of(report) == 0

@@ -1,0 +1,69 @@
+"""The loss audit of one node, for tests that give it ring records and the proofs of its sources."""
+
+from msgspec.structs import replace
+
+from tests.support.replication.replicas import StoreNode, at, ring
+from zephyr.protocol.features import SPREADS
+from zephyr.ring.absence import Absence, MemberGeneration
+from zephyr.ring.record import Place, ReplicationConfig, first_record
+
+SLOT, EPOCH = 0, 7
+
+
+def places(*ids):
+    return [Place(node_id, 1.0, "", 0) for node_id in ids]
+
+
+def first(*ids, replicas=3, version=SPREADS, founder=0, created_unix_ms=1000):
+    members = [replace(place, founder=founder) for place in places(*ids)]
+    config = ReplicationConfig(replicas, 64)
+    return first_record(created_unix_ms, members, config, "n2", "first", cluster_version=version)
+
+
+def settled(record):
+    return record.advance("n2").advance("n2")
+
+
+def full_stop(record):
+    lives = tuple(MemberGeneration(node_id, EPOCH) for node_id in record.holder_ids)
+    return record.with_absence("n2", "full stop", Absence(lives, 300.0))
+
+
+class Owner:
+    """The audit of n1, which follows ring records and judges one slot."""
+
+    def __init__(self, record, *, is_complete=True, slot=SLOT):
+        self.slot = slot
+        self.node = StoreNode("n1")
+        self.audit = self.node.rebalancing.audit
+        self.copies = self.audit.copies
+        self.follow(record)
+        if is_complete:
+            self.copies.complete([slot], (), at(0).unix_ms)
+
+    def follow(self, *records):
+        for record in records:
+            replicas, self.record = record.config.replicas, record
+            former = record.former and ring(*[place.id for place in record.former.places], replicas=replicas)
+            self.audit.ring_changed(record, ring(*record.ids, replicas=replicas), former, EPOCH, at(1))
+
+    def fetch(self, **proofs):
+        """Open the slot, and let these sources send it."""
+        self.audit.begin([self.slot], is_hand_over=True)
+        for source, proof in proofs.items():
+            self.audit.take_grades(source, self.record.version, {self.slot: proof}, at(1))
+        self.audit.end({self.slot})
+
+    def judge(self, unfinished=(), **proofs):
+        self.fetch(**proofs)
+        self.audit.poll(set(unfinished), at(1))
+        return self.findings
+
+    def load(self, proofs, *, is_intact=True):
+        self.node.rebalancing.resume([self.slot])
+        self.copies.recall(proofs)
+        self.copies.follow_file(is_intact=is_intact)
+
+    @property
+    def findings(self):
+        return [(report.nodes, report.state_of(self.slot)) for report in self.audit.log.reports]
