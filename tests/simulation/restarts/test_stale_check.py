@@ -449,6 +449,19 @@ def test_the_reports_of_a_split_protect_its_keys_when_restarts_have_hidden_the_f
     assert len(keys_after_a_split(["n1", "n2"], pause_s)) == 60
 
 
+@pytest.mark.parametrize("is_pause", [True, False], ids=["pause", "cut"])
+def test_a_node_that_gets_its_old_place_back_from_a_rival_ring_gives_pages_again(is_pause):
+    cluster = cluster_of(has_etcd=False)
+    node, now_ms = cluster.node("n1"), cluster.instant().unix_ms
+    node.stale_check.begin(Outage(now_ms, now_ms, node.record, is_pause, has_lost_place=True))
+    node.stale_check.follow_place(node.record)
+    assert node.stale_check.stage == ("only round" if is_pause else "over")
+    node.stale_check.begin(Outage(now_ms, now_ms, node.record, is_pause, has_lost_place=True))
+    cluster.start("n4")
+    until_whole(cluster)
+    assert found(cluster, KEPT) == KEPT
+
+
 # --- a node that has kept its place ---------------------------------------------------------------------
 
 
