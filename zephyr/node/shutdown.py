@@ -190,9 +190,12 @@ class Shutdown:
         return self._follow_table(now)
 
     def _is_stopping_now(self, stop: Absence | None) -> bool:
-        """Return whether a full stop names a process that still runs. Otherwise it is from before this node's start."""
-        others = self._control.swim.statuses().values()
-        return stop is not None and any(item.is_live and stop.stops(item.member) for item in others)
+        """Return whether a full stop names a process that still runs. Otherwise it is from before this node's start.
+
+        A rumour proves nothing: a member that has slept through the stop still calls the old processes alive.
+        """
+        heard = [item for item in self._control.swim.statuses().values() if item.is_live and item.heard_s > -inf]
+        return stop is not None and any(stop.stops(item.member) for item in heard)
 
     def _make_plan(self, now: Instant) -> StopPlan | None:
         reconciler, view, command = self._reconciler, self._rings.view, self._command

@@ -5,7 +5,14 @@ import random
 
 import pytest
 
-from tests.support.simulation.restarts import KEY, assert_losses_are_reported, read, saving_cluster, write
+from tests.support.simulation.restarts import (
+    KEY,
+    assert_losses_are_reported,
+    read,
+    saving_cluster,
+    stop_and_save,
+    write,
+)
 from zephyr.protocol.events import LeaveRequested, TransactKey
 from zephyr.protocol.operations import RingText
 
@@ -214,3 +221,25 @@ def test_nodes_that_stall_and_lose_etcd_during_a_full_stop_lose_nothing(seed):
     for at_s in cluster.now_s, signal_s + rng.uniform(0, 2):
         cluster.at(at_s, cluster.cut_etcd, *[host for host in cluster.hosts if rng.random() < 0.5])
     assert_restart_keeps_all(cluster, rng.sample(cluster.hosts, len(cluster.hosts)))
+
+
+def test_a_new_process_does_not_join_a_stop_of_which_a_sleeper_has_not_heard():
+    cluster = filled_cluster(3, lease_ttl=30.0)
+    cluster.copy_s = 0.5
+    cluster.start("n4")
+    cluster.until(lambda: all("n4" in cluster.node(host).record.ids for host in cluster.hosts))
+    cluster.switch_etcd(is_up=False)
+    cluster.crash("n4")
+    cluster.stop("n3")
+    cluster.split("n3")
+    stop_and_save(cluster, "n1", "n2")
+    cluster.heal()
+    cluster.switch_etcd(is_up=True)
+    cluster.resume("n3")
+    cluster.start("n4")
+    cluster.until(lambda: cluster.node("n4").swim.is_live("n2"))  # By the sleeper's word, its old process runs.
+    assert "n4" in cluster.node("n4").record.ids
+    cluster.start("n1")
+    cluster.until(lambda: cluster.node("n4").record.full_stop)
+    cluster.wait(3)
+    assert cluster.is_running("n4")
