@@ -6,7 +6,7 @@
   members.
 - *Takeover.* If no member of the ring is registered or heard for `absent_max_s`, all nodes were replaced. The present
   nodes then take over, unless a member is still only suspected. A drained node waits for the end of a full stop, which
-  may last longer than any grace time.
+  may last longer than any grace time. A former member that still hands its data off is copied, and not given up.
   An operator's eviction of any member makes the takeover happen at once, unless the record has a full stop.
 """
 
@@ -162,7 +162,8 @@ class RingFounder:
             return None
         places = _first_places(present)
         why = "no member of the ring is left; the present nodes take over"
-        gone = (*record.ids, *leaving_ids(record))
+        handing_off = [item for item in leaving_ids(record) if item not in present and self._liveness.is_heard(item)]
+        gone = (*record.ids, *[item for item in leaving_ids(record) if item not in handing_off])
         return record.next(self._settings.id, why, put=places, lost=gone, config=self._own_config)
 
     @property

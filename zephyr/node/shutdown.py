@@ -342,12 +342,16 @@ class Shutdown:
         return absence is not None and absence.hold and self._times is None
 
     def _is_being_copied(self) -> bool:
-        """Return whether other members are copying this node's data, or will do so soon."""
+        """Return whether other members are copying this node's data, or will do so soon.
+
+        Drained nodes count, because a drain is suspended when no other member serves. They join after the current step.
+        """
         record, etcd, own = self._reconciler.record, self._control.etcd, self._settings.id
         if record is None or record.full_stop is not None:
             return False
-        rows = self._rings.view.members
-        others = [row for row in rows if row.in_ring and row.member.id != own and row.gossip == "alive"]
+        drained = record.admin_commands.drained
+        rows = [row for row in self._rings.view.members if row.in_ring or row.member.id in drained]
+        others = [row for row in rows if row.member.id != own and row.gossip == "alive"]
         stay = any(row.member.state != "leaving" and not row.is_restarting for row in others)
         is_possible = etcd is None or etcd.reachable
         return stay and record.owner_place(own) is not None and (is_possible or record.place(own) is None)
