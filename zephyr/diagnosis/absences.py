@@ -70,8 +70,9 @@ def of_startup_waits(survey: Survey) -> Iterator[Cause]:
     """Yield the cause for the members that nodes have been waiting for since their start, or since a pause."""
     waits = {node_id: wait for node_id, info in survey.infos.items() if (wait := info["startup_wait"])["members"]}
     if awaited := {member for wait in waits.values() for member in wait["members"]} - survey.views.keys():
+        stop = "no stop is recorded" if survey.own["etcd"]["state"] == "off" else "etcd knows of no stop"
         evidence = [
-            f"{survey.names(waits)} started or woke without hearing {survey.names(awaited)}, and etcd knows of no stop",
+            f"{survey.names(waits)} started or woke without hearing {survey.names(awaited)}, and {stop}",
             f"The wait ends in {min(wait['left_s'] or 0 for wait in waits.values()):.0f} s, with --restart-grace",
         ]
         found = finding(survey, "members-awaited", awaited, evidence)

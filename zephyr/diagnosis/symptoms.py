@@ -62,7 +62,8 @@ class Symptoms:
             yield Symptom("etcd-unusable", ids, f"{self._all(ids)}: {text}")
         for node_id, info in survey.infos.items():
             if awaited := self._some(info["startup_wait"]["members"]):
-                yield self._about("", node_id, f" waits for {awaited}, which may have saved without telling etcd")
+                how = "without telling etcd" if survey.own["etcd"]["state"] != "off" else "their data"
+                yield self._about("", node_id, f" waits for {awaited}, which may have saved {how}")
             file = info["state_file"]
             yield from (self._about("state-file", node_id, f": {problem}") for problem in file["problems"])
             if count := file["waiting_values"]:

@@ -1,9 +1,9 @@
 """Makes a ring where no member is left to propose one. These two rules are not in the policy's table.
 
 - *First ring.* If no member knows a record, the present nodes make the first ring after `FIRST_RING_WAIT_S`. They also
-  do so when every member has left the ring. A node whose state file has the record of a full stop proposes that one.
-  With any other file, it waits for the grace time, because a new cluster would invalidate the state files of the other
-  members.
+  do so when every member has left the ring. A node whose state file has the record of a full stop proposes that one,
+  and so does a node whose folder has kept a record (`zephyr.membership.kept_ring`). With any other file, it waits for
+  the grace time, because a new cluster would invalidate the state files of the other members.
 - *Takeover.* If no member of the ring is registered or heard for `absent_max_s`, all nodes were replaced. The present
   nodes then take over, unless a member is still only suspected. A drained node waits for the end of a full stop, which
   may last longer than any grace time. A former member that still hands its data off is copied, and not given up.
@@ -44,9 +44,9 @@ class RingFounder:
         *, liveness: MemberLiveness, turns: ProposalTurns,
     ) -> None:  # fmt: skip
         self.saved: RingRecord | None = None
-        """The record of the full stop that this node's state file is from."""
+        """The record that the state folder has kept, or that of the full stop that the state file is from."""
         self.expects_others = False
-        """Whether that file is from another stop, and shows other members."""
+        """Whether there is neither, but a state file that shows other members."""
         self._settings = settings
         self._etcd = etcd
         self._swim = swim
@@ -66,6 +66,10 @@ class RingFounder:
         """Take note of the stop that this node's state file is from."""
         self.saved = full_stop
         self.expects_others = expects_others
+
+    def on_kept_ring(self, record: RingRecord) -> None:
+        """Resume this ring. The wait after a start then protects the absent members, also from new nodes."""
+        self.saved, self.expects_others = record, False
 
     def cancel_first_ring(self) -> None:
         """End the wait for founders, because a ring exists."""

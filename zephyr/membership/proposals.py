@@ -81,17 +81,21 @@ class RingProposer:
 
     @property
     def saved(self) -> RingRecord | None:
-        """The record of the full stop that this node's state file is from."""
+        """The record that this node proposes in place of a new cluster's."""
         return self._founder.saved
 
     @property
     def expects_others(self) -> bool:
-        """Whether that file is from another stop, and shows other members."""
+        """Whether it has none, but a state file that shows other members."""
         return self._founder.expects_others
 
     def on_state_file(self, full_stop: RingRecord | None, *, expects_others: bool) -> None:
         """Take note of the stop that this node's state file is from, which decides the first ring."""
         self._founder.on_state_file(full_stop, expects_others=expects_others)
+
+    def on_kept_ring(self, record: RingRecord) -> None:
+        """Take note of the record that the state folder has kept, which then is the first ring."""
+        self._founder.on_kept_ring(record)
 
     def deadline(self) -> float:
         """Return the monotonic second at which `poll` may have something to propose."""

@@ -406,8 +406,7 @@ class Reconciler:
     def _gossip_fact(self, node_id: NodeId, member: Member, now: Instant) -> GossipFact:
         state = self._gossip_state(node_id, member)
         if state == "unknown" and node_id in self._unknown_s:
-            is_absent = self.etcd is not None and node_id not in self.etcd.registrations
-            wait_s = absent_max_s(self.settings) if is_absent else self.settings.unknown_timeout
+            wait_s = self.settings.unknown_timeout if self._is_said_to_run(node_id) else absent_max_s(self.settings)
             is_early = self._before(max(self._unknown_s[node_id], self.startup.heard_half_s) + wait_s, now)
             return "unknown" if is_early or not self.startup.is_over else "overdue"
         if state == "dead" and (record := self.swim.status(node_id)) is not None:
@@ -416,6 +415,13 @@ class Reconciler:
             wait_s = 0.0 if is_urgent else self.settings.evict_after - ANSWER_S
             return "dead" if self._before(record.since_s + wait_s, now) else "gone"
         return state
+
+    def _is_said_to_run(self, node_id: NodeId) -> bool:
+        """Return whether an unheard member has a lease or, without etcd, is known from more than the state folder."""
+        if self.etcd is not None:
+            return node_id in self.etcd.registrations
+        saved = self.proposer.saved
+        return saved is None or saved.place(node_id) is None
 
     def _is_quorum_lost(self) -> bool:
         """Return whether so many members are gone that a key may lack its quorum.

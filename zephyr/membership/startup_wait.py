@@ -1,7 +1,8 @@
 """Makes a node with a state folder wait, after its start, for members that may have saved without telling etcd.
 
 If etcd has missed a full stop, only the state files know of it. To a node that starts without such a file, the other
-members look dead. If it ended their places, their files would no longer count.
+members look dead. If it ended their places, their files would no longer count. Without etcd, the same holds for a node
+that has resumed the ring in its state folder (`zephyr.membership.kept_ring`).
 
     since its start, the node                                        until `--restart-grace` has passed, it
     has not heard half of the ring                                   proposes no ring record
@@ -42,7 +43,7 @@ class AnnouncedWait(NamedTuple):
 
     def __str__(self) -> str:
         """Describe it in one sentence."""
-        when = "while this node was paused" if self.has_woken else "while etcd was unavailable"
+        when = "while this node was paused" if self.has_woken else "without its knowledge"
         return (
             f"this node waits for {', '.join(self.members)}, which may have saved {when}, for up to --restart-grace: "
             "start them, or end the wait with zephyr evict"

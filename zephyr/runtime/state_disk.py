@@ -23,7 +23,7 @@ from zephyr.system import heap
 from zephyr.system.cgroup import process_limit_bytes
 from zephyr.system.clock import monotonic_s
 from zephyr.system.errors import error_name
-from zephyr.system.state_folder import FolderReader, FolderWriter, StateFolder, is_in_memory
+from zephyr.system.state_folder import FolderReader, FolderWriter, RingFile, StateFolder, is_in_memory
 from zephyr.system.tasks import in_thread
 
 PIECE_BYTES = 4 << 20
@@ -72,6 +72,11 @@ class StateDisk:
     def is_usable(self) -> bool:
         """Whether `open` has succeeded."""
         return self._folder is not None
+
+    @property
+    def ring_file(self) -> RingFile | None:
+        """The file for the ring record, if the folder is usable."""
+        return None if self._folder is None else self._folder.ring
 
     @property
     def may_save_later(self) -> bool:

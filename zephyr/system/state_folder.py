@@ -3,6 +3,8 @@
     ID@CLUSTER.lock     locked while the node runs, so that a second node of that name gets none of these files
     ID@CLUSTER.part     the disk space reserved for the state, and the state while it is written
     ID@CLUSTER.state    the state, from the exit of one process until the next one has loaded and removed it
+    ID@CLUSTER.ring     without etcd, the last ring record that the node has used. Releases before 0.10 ignore it
+    ID@CLUSTER.next     the next such record, while it is written
 
 Nodes with different names can therefore share a folder.
 
@@ -25,7 +27,7 @@ from pathlib import Path
 
 from zephyr.config import NODE_ID_PATTERN
 
-_SUFFIXES = (".state", ".part", ".lock")
+_SUFFIXES = (".state", ".part", ".ring", ".next", ".lock")
 _CAUTIOUS = os.O_NOFOLLOW | os.O_NONBLOCK
 """Symbolic links are not followed, and opening a pipe does not hang."""
 _WRITE_BYTES_MIN = 512
@@ -129,13 +131,53 @@ class FolderWriter:
             self.discard()
 
 
+class RingFile:
+    """Reads and replaces the small file that keeps the ring record."""
+
+    def __init__(self, path: Path, part: Path, owner: int) -> None:
+        self.path, self._part, self._owner = path, part, owner
+
+    def read(self, size_bytes_max: int) -> bytes | None:
+        """Return the file, or its beginning if it is too long. None if there is none."""
+        try:
+            descriptor = os.open(self.path, os.O_RDONLY | _CAUTIOUS)
+        except FileNotFoundError:
+            return None
+        try:
+            _check_owner(descriptor, self._owner)
+            with open(descriptor, "rb", closefd=False) as file:
+                return file.read(size_bytes_max)
+        finally:
+            os.close(descriptor)
+
+    def write(self, data: bytes) -> None:
+        """Replace the file atomically. After a failure, the previous one stays."""
+        writer = FolderWriter(self._part, self.path)
+        try:
+            writer.write(data)
+        except OSError:
+            writer.discard()
+            raise
+        writer.finish()
+
+    def touch(self) -> None:
+        """Show that the node still runs."""
+        os.utime(self.path, follow_symlinks=False)
+
+    def remove(self) -> None:
+        """Remove the file, so that no crash brings it back."""
+        self.path.unlink(missing_ok=True)
+        _sync_names(self.path.parent)
+
+
 class StateFolder:
     """Holds the lock on one node's files, and opens, creates and removes them."""
 
     def __init__(self, folder: Path, cluster: str, node_id: str) -> None:
         """Create the folder if it is missing, lock the node's files, and prove that files can be made."""
         self._folder, self._cluster = folder, cluster
-        self.path, self._part, self._lock = (folder / f"{node_id}@{cluster}{suffix}" for suffix in _SUFFIXES)
+        paths = (folder / f"{node_id}@{cluster}{suffix}" for suffix in _SUFFIXES)
+        self.path, self._part, ring, next_ring, self._lock = paths
         folder.mkdir(0o700, parents=True, exist_ok=True)
         self._locked = _lock(self._lock)
         self.had_part = os.path.lexists(self._part)
@@ -148,6 +190,7 @@ class StateFolder:
         except OSError:
             os.close(self._locked)
             raise
+        self.ring = RingFile(ring, next_ring, self._owner)
 
     def open(self) -> FolderReader | None:
         """Open the saved state, if there is one."""
@@ -159,9 +202,7 @@ class StateFolder:
             descriptor = os.open(self.path, os.O_RDONLY | _CAUTIOUS)
         with contextlib.ExitStack() as unless_opened:
             unless_opened.callback(os.close, descriptor)
-            status = os.fstat(descriptor)
-            if not stat.S_ISREG(status.st_mode) or status.st_uid != self._owner:
-                raise PermissionError("it is not a file of this user")
+            _check_owner(descriptor, self._owner)
             reader = FolderReader(descriptor)
             unless_opened.pop_all()
         return reader
@@ -231,6 +272,12 @@ def is_in_memory(folder: Path, mounts: Path = Path("/proc/self/mountinfo")) -> b
             if line.split()[2] == f"{os.major(device)}:{os.minor(device)}":
                 return line.partition(" - ")[2].startswith(_MEMORY_FILE_SYSTEMS)
     return False
+
+
+def _check_owner(descriptor: int, owner: int) -> None:
+    status = os.fstat(descriptor)
+    if not stat.S_ISREG(status.st_mode) or status.st_uid != owner:
+        raise PermissionError("it is not a file of this user")
 
 
 def _lock(path: Path) -> int:

@@ -44,7 +44,7 @@ async def test_a_start_that_fails_or_is_interrupted_leaves_the_file(start_cluste
     await cluster.request(node, "PUT", "/kv/key", b"value")
     node.signal(signal.SIGTERM)
     assert await exit_code(node) == 0
-    [file] = (tmp_path / "state").iterdir()
+    [file] = (tmp_path / "state").glob("*.state")
     saved = file.read_bytes()
 
     with socket.create_server(parse_address(node.http)):

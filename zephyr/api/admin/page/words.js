@@ -71,6 +71,7 @@ export const EVENTS = {
   "handing-off": ["H", "cannot keep its place"],
   "values-dropped": ["d", "dropped its values from before a pause"],
   "waiting-for-members": ["w", "waiting for members that may have saved"],
+  "kept-ring-ignored": ["k", "ignored the ring record in its state folder"],
   "state-saved": ["↓", "state saved"],
   "in-sync": ["=", "slots fetched"],
   restored: ["↑", "state file checked"],
@@ -101,6 +102,7 @@ const WATCHED = new Set([
   "settings-differ",
   "unusable-key",
   "values-dropped",
+  "kept-ring-ignored",
   "waiting-for-members",
 ]);
 

@@ -3,7 +3,7 @@
     fact              reaches the writes that were made
     split brain       from the partition on, until all nodes have one ring again
     founder           before a stranger founded a cluster, or before its ring met that of the members
-    nobody can know   in a cluster of which no process and no file was left when another was founded
+    nobody can know   in a cluster of which no process, file or kept record was left when another was founded
 
 A *stranger* runs without etcd, and was never a member or has no state folder. It finds all members down.
 """
@@ -14,6 +14,7 @@ from collections.abc import Mapping
 
 from zephyr.chaos.checks.excuses import Fact
 from zephyr.chaos.sim.simulator import Simulation
+from zephyr.membership.kept_ring import unpack
 from zephyr.protocol.model import NodeId
 from zephyr.ring.record import RingRecord
 
@@ -62,11 +63,13 @@ class RivalRings:
         return not simulation.settings.etcd and not any(map(simulation.is_running, may_remember))
 
     def _remembered(self) -> set[int]:
-        """Return the clusters of which a process or a file is left, even one that a running node has loaded."""
+        """Return the clusters of which a process or a file is left, even a state file that a node has loaded."""
         simulation = self._simulation
         processes = [item for item in simulation.nodes.values() if not item.stopped]
         with_files = {*simulation.files, *(item.host for item in processes if item.loaded_file)}
         in_files = {cluster for host, cluster in self._last_clusters.items() if host in with_files}
+        name = simulation.settings.cluster
+        in_files |= {unpack(file, name).created_unix_ms for file in simulation.ring_files.values()}
         return in_files | {item.node.record.created_unix_ms for item in processes if item.node.record is not None}
 
     def _follow_split(self, records: Mapping[NodeId, RingRecord]) -> None:

@@ -16,18 +16,10 @@ EXPECTED_FAILURES: Final[dict[str, str]] = {
     "3-one-copy term:n2 term:n3@stopping pause:n1@copy kill:n1 etcd-stop start:n3 etcd-start@loading": "silent",
     # Without etcd, nodes that start empty join the old ring of a member that has slept through its removal.
     "4-no-etcd kill:n2 add@switch pause:n3@switch drain:n1 term:n1 term:n4 kill:n4@copy": "silent",
-    "3-no-etcd kill:n1 pause:n2@copy start:n1 drain:n3@fetching add stop@copy+ kill:n3": "revived",
-    "4-no-etcd kill:n4 pause:n3@switch add@switch term:n5@copy drain:n2 kill:n1@copy stop": "revived",
-    # Without etcd, a node that has no file founds a cluster beside a member. It cannot know that members whose files
-    # are not from a recorded full stop are waiting for the rest of their ring.
-    "4-no-etcd term:n1 term-all start:n1 add start-all@fetching term:n5@switch+ pause:n4@copy": "lost",
-    "3-no-etcd add pause:n2@switch term-all@switch+ kill:n2 start-all": "lost",
-    "3-no-etcd term:n3 stop start:n3 add": "lost",
-    # Without etcd, members that were killed, or whose handoffs ran out of time, have forgotten their ring. They found a
-    # cluster beside a paused member, and the old ring wins when that member wakes.
-    "3-no-etcd kill:n1 stop@copy+ start-all add@checking pause:n1@copy term-all@copy start-all": "revived",
-    "3-no-etcd term:n3 add term:n2 term:n4@copy pause:n1@stopping start:n2 start:n3@loading": "lost",
-    "3-no-etcd term:n2 kill:n3 pause:n1@switch start:n2 add@loading term-all@loading start-all": "lost",
+    "3-no-etcd kill:n1 pause:n2@copy start:n1 drain:n3@fetching add stop@copy+ kill:n3": "lost",
+    "4-no-etcd kill:n4 pause:n3@switch add@switch term:n5@copy drain:n2 kill:n1@copy stop": "silent",
+    # Without etcd, two members resume a ring from before their removal, while the member that removed them is paused.
+    "3-no-etcd term:n2 kill:n3 pause:n1@switch start:n2 add@loading term-all@loading start-all": "revived",
     # Without etcd, two owners that are back from a full stop do not serve until most of the ring is.
     "4-no-etcd pause:n3 add stop@copy+ start-all kill:n5@loading kill:n4@loading start:n5": "unserved",
     # A drained node is ready once it reaches the owners of half of the slots, before it has heard the other sole owner.
