@@ -32,7 +32,7 @@ from zephyr.protocol.requests import Signal
 from zephyr.protocol.versions import ClusterVersion
 from zephyr.redis.draft import Draft
 from zephyr.redis.dumps import LEND, RESTORE_TYPED, dump, lend
-from zephyr.redis.replies import Error, pack_reply
+from zephyr.redis.replies import NULL_ARRAY, Error, pack_reply
 from zephyr.replication.flush_versions import clock_in, clock_questions
 from zephyr.replication.loss.grades import COMPLETE, EMPTY, PARTIAL, SAVED, THINNED, THINNING, proof_of
 from zephyr.resources.slices import at_once
@@ -281,11 +281,16 @@ VERSION_9 = {
         op.UpdateOutcome("", "", None, VERSION, False, 2, 3, (), pack_reply(["OK"])),
     ),
 }
+POPS = [[b"lpop", KEY, b"2"], [b"zrank", KEY, b"member", b"withscore"]]
 VERSION_10 = {
     "forgotten with reports": (op.AskForgotten(5, True, "pause"), op.ForgottenSlots(b"", LOSS)),
     "ranges with spreads": (
         op.PullRanges(SLOT.to_bytes(8) + bytes(12), b"", has_room=True, lists_all=False, wants_grades=True),
         op.RangePage(b"", 2, bytes(16), b"", False, bytes([proof_of(COMPLETE, 3), proof_of(SAVED, 7)]), LOSS),
+    ),
+    "null array": (
+        op.ForwardUpdate(KEY, "commands", (), msgpack.packb(POPS), b"", None, 0, None, 1500),
+        op.UpdateOutcome("", "", None, VERSION, False, 2, 3, (), pack_reply([NULL_ARRAY, [0, 1.5]])),
     ),
 }
 BY_VERSION = {

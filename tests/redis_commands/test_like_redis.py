@@ -6,6 +6,7 @@ import time
 import pytest
 
 from tests.support.resp.basic_commands import WORDS, random_command
+from tests.support.resp.newer_commands import CHANGED
 from tests.support.resp.one_key import KEY, OneKey
 from tests.support.resp.redis_server import parsed, recorded
 from zephyr.redis.arguments import glob
@@ -28,6 +29,8 @@ def test_a_running_server_gives_the_recorded_replies(running_server):
 
 def test_the_table_has_the_arity_flags_and_key_positions_of_redis(server):
     for name, command in COMMANDS.items():
+        if name.decode() in CHANGED:
+            continue
         [theirs] = server(b"command", b"info", name)
         assert [name, command.arity, [*command.flags], command.first_key, command.last_key, command.key_step] == theirs[
             :6

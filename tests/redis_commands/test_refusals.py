@@ -20,7 +20,7 @@ REFUSED = {
     "redis.call('pub' .. 'lish', 'c', 1)": UNSUPPORTED,
     "redis.call('get', 'other')": ACROSS_KEYS,
     "redis.call('keys', '*')": ACROSS_KEYS,
-    "redis.call('lpop', 'none')": UNSUPPORTED,
+    "redis.call('pfcount', 'none')": UNSUPPORTED,
     "redis.call('info')": UNSUPPORTED,
     "redis.call('memory', 'usage', KEYS[1])": UNSUPPORTED,
     "cmsgpack.pack(1)": UNSUPPORTED,
@@ -39,7 +39,7 @@ CAUGHT = [
     "redis.call('get')",
     "redis.call('mistyped')",
     "redis.call('hexpire', KEYS[1], 5, 'fields', 1, 'a')",
-    "redis.call('delex', KEYS[1])",
+    "redis.call('digest', KEYS[1])",
     "redis.call('json.get', KEYS[1])",
     "redis.call('config', 'get', 'save')",
     "redis.call('blpop', KEYS[1], 1)",
@@ -97,6 +97,7 @@ def test_exactly_the_commands_that_redis_offers_to_scripts_are_served_or_escape_
         ("math.random()", True),
         ("redis.call('info')", True),
         ("redis.call('hexpire', KEYS[1])", False),
+        ("redis.call('delex', KEYS[1])", False),
         ("redis.call('flushdb')", False),
         ("redis.call('get', 'other')", False),
     ],
@@ -113,10 +114,10 @@ def test_a_script_may_look_for_what_we_lack():
     ("text", "count"),
     [
         (
-            "for i = 1, 99 do redis.pcall('del', 'other') end redis.pcall('lpop', 'a') redis.pcall('nothing') return 1",
+            "for i = 1, 99 do redis.pcall('del', 'other') end redis.pcall('sort', 'a') redis.pcall('nothing') return 1",
             2,
         ),
-        ("redis.pcall('del', 'other') return redis.pcall('lpop', 'a')", 1),
+        ("redis.pcall('del', 'other') return redis.pcall('sort', 'a')", 1),
         ("redis.call('del', 'other')", 0),
     ],
 )

@@ -82,7 +82,7 @@ def test_pcall_catches_no_limit(script):
 @pytest.mark.parametrize("attempt", ["pcall(redis.call, %s)", "pcall(pcall, function() redis.call(%s) end)"])
 @pytest.mark.parametrize(
     "call",
-    ["'del', 'b'", "'del', KEYS[1], 'b'", "'keys', '*'", "'RENAME', KEYS[1], 'b'", "'lpop', KEYS[1]", "'flushdb'"],
+    ["'del', 'b'", "'del', KEYS[1], 'b'", "'keys', '*'", "'RENAME', KEYS[1], 'b'", "'sort', KEYS[1]", "'flushdb'"],
 )
 def test_pcall_hides_no_refusal_of_a_command_that_redis_would_run(attempt, call):
     key = OneKey()

@@ -47,7 +47,7 @@ async def test_a_command_that_only_redis_has_differs_from_a_typing_mistake():
         assert await redis("LPSH l") == "-ERR unknown command 'LPSH', with args beginning with: 'l' "
         lacking = "-ERR unknown command 'SETBIT', with args beginning with: 'l' (ZephyrCache has no bitmaps"
         assert (await redis("SETBIT l")).startswith(lacking)
-        for command in ("LPOP l", "BRPOP l 0", "BZPOPMIN z 0", "XADD s * a b"):
+        for command in ("LMOVE l m LEFT LEFT", "BRPOP l 0", "BZPOPMIN z 0", "XADD s * a b"):
             assert "keeps job queues out, because a cache evicts" in await redis(command)
 
 

@@ -41,7 +41,7 @@ async def section(redis, name):
 @pytest.mark.parametrize(
     ("command", "name", "reason"),
     [
-        ("lpop a", "LPOP", "unknown-command"),
+        ("xlen a", "XLEN", "unknown-command"),
         ("config set a b", "CONFIG SET", "unknown-command"),
         ([b"\x1b[2J\xff"], "(unreadable)", "unknown-command"),
         ("GET", "GET", "wrong-arity"),
@@ -74,11 +74,11 @@ async def test_an_error_is_counted_once_by_command_and_reason(command, name, rea
 
 
 async def test_what_redis_has_is_not_supported_for_people_and_keeps_its_reason_for_programs(served, redis):
-    await redis("LPOP a", "CLIENT PAUSE 1", "JSON.GET a", "LPSH a", "CLIENT PAUS")
+    await redis("XLEN a", "CLIENT PAUSE 1", "JSON.GET a", "LPSH a", "CLIENT PAUS")
     rows = (await info(served))["troubles"]
     assert {row["reason"] for row in rows} == {"unknown-command"}
     assert {row["command"]: (row["summary"], row["detail"].startswith("ZephyrCache ")) for row in rows} == {
-        **dict.fromkeys(("LPOP", "CLIENT PAUSE", "JSON.GET"), ("not supported", True)),
+        **dict.fromkeys(("XLEN", "CLIENT PAUSE", "JSON.GET"), ("not supported", True)),
         **dict.fromkeys(("LPSH", "CLIENT PAUS"), ("", False)),
     }
 

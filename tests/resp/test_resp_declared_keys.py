@@ -46,7 +46,7 @@ async def test_before_cluster_version_5_only_the_error_for_two_slots_is_new(monk
 
 
 async def test_any_refusal_ends_it_with_nothing_changed_however_it_is_guarded(served, redis):
-    calls = ["'get', KEYS[2]", "'del', KEYS[1], KEYS[2]", "'set', 'undeclared', 1", "'keys', '*'", "'lpop', KEYS[1]"]
+    calls = ["'get', KEYS[2]", "'del', KEYS[1], KEYS[2]", "'set', 'undeclared', 1", "'keys', '*'", "'sort', KEYS[1]"]
     guards = ["redis.call(%s)", "redis.pcall(%s)", "pcall(redis.call, %s)"]
     for text in [*(guard % call for guard, call in itertools.product(guards, calls)), "cmsgpack.pack(1)"]:
         reply = await redis(script(f"redis.call('set', KEYS[1], 1) {text} return 1", "a {a}b"))

@@ -1,7 +1,8 @@
 """Generated commands, scripts and transactions on groups give the replies and the keys that redis-server gives.
 
 The generator leaves out what the rules of groups refuse, which test_resp_groups.py tests: a move or a script across
-groups, and a WATCH that fails because of another key of its group.
+groups, and a WATCH that fails because of another key of its group. test_resp_newer_commands.py has the commands that
+Redis 7.0 lacks.
 """
 
 import asyncio
@@ -15,6 +16,7 @@ from itertools import count, product
 import pytest
 
 from tests.support.resp import basic_commands
+from tests.support.resp.newer_commands import NAMES
 from tests.support.resp.recording import ANY_TYPE, FORMS, UNORDERED, WHOLE, filled, in_order, observe
 from tests.support.resp.wire import connected
 from zephyr.api.resp.run.table import TABLE
@@ -31,8 +33,8 @@ TYPES = [kind for kind in FORMS if kind != "lex"]
 KEYS = (*FORMS, "other", "absent", "copy")
 SPECS = {spec.name: spec for top in TABLE.values() for spec in (top, *top.subcommands.values())}
 SCRIPTS = {name for name, spec in SPECS.items() if spec.kind is CommandKind.SCRIPT}
-ON_KEYS = {name for name, spec in SPECS.items() if spec.keys[0] and "pubsub" not in spec.flags} | SCRIPTS
-IN_SCRIPTS = {name.decode() for name in (*COMMANDS, *GROUP_COMMANDS)}
+ON_KEYS = {name for name, spec in SPECS.items() if spec.keys[0] and "pubsub" not in spec.flags} - NAMES | SCRIPTS
+IN_SCRIPTS = {name.decode() for name in (*COMMANDS, *GROUP_COMMANDS)} - NAMES
 ACROSS_KEYS = {name.decode() for name in GROUP_COMMANDS}
 BY_CHANCE = {"spop", "srandmember", "hrandfield", "zrandmember", "hscan", "sscan", "zscan"}
 """Their replies need further commands to be compared, so they run alone."""
@@ -48,7 +50,7 @@ ANY_KEY = """
     MEMORY USAGE o, MEMORY USAGE o SAMPLES 0, OBJECT ENCODING o, OBJECT REFCOUNT o
 """
 MORE_FORMS = {
-    "list": "LPOP k, LPOP k n, LPOP k n, LPOP k n n",
+    "list": "LPOP k n n",
     "zset": """
         ZINTERSTORE copy 1 k, ZINTERSTORE K 2 K set, ZINTERSTORE K 1 K WEIGHTS s, ZINTERSTORE copy j k lex,
         ZINTERSTORE copy 2 k K WEIGHTS s s, ZINTERSTORE copy 3 K lex set WEIGHTS s s s AGGREGATE g,

@@ -10,6 +10,7 @@ import pytest
 from tests.support.clients.client_secrets import SECRETS, ClientSecrets
 from tests.support.processes import lone_process
 from tests.support.processes.three_nodes import three_nodes
+from tests.support.resp.newer_commands import CHANGED
 from tests.support.resp.wire import connected, listens
 from tests.support.waiting import until
 from zephyr.api.resp.run.table import TABLE
@@ -138,6 +139,7 @@ async def test_inline_commands_and_protocol_errors_get_the_same_bytes(nodes, red
 async def test_commands_have_the_arity_and_key_positions_of_redis(nodes, redis_port):
     names = {row.name for spec in TABLE.values() for row in (spec, *spec.subcommands.values())}
     names = {name for name in names if not name.startswith("sentinel")}  # Only a Sentinel has these.
+    names -= CHANGED  # test_resp_newer_commands.py has these.
     command = ["COMMAND", "INFO", *names - {"client|setinfo", "command|list"}]  # Newer, and without its filters.
     async with connected(min(nodes)) as ours, connected(redis_port) as theirs:
         assert (await ours("HELLO 3")).keys() == (await theirs("HELLO 3")).keys()

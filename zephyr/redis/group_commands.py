@@ -1,6 +1,6 @@
 """The commands that only a group can run as one step, because they use several of its keys (`zephyr.redis.groups`).
 
-LPOP is here too. Lock libraries keep their waiters in a list, and job queues cannot live in a group's 1 MiB.
+LPOP is here too, because the scripts of a group have it one cluster version before the table of commands does.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from zephyr.redis.arguments import NO_SUCH_KEY, SAME_KEY, SYNTAX_ERROR, integer,
 from zephyr.redis.declaration import Argv
 from zephyr.redis.floats import double
 from zephyr.redis.groups import GroupDraft
+from zephyr.redis.missing import lacks_option
 from zephyr.redis.replies import (
     OK,
     WRONG_ARGUMENT_COUNT,
@@ -121,7 +122,7 @@ def _msetnx(group: GroupDraft, *pairs: bytes) -> Work[int]:
 def _lpop(group: GroupDraft, name: bytes, *argv: bytes) -> Reply:
     """LPOP key [count]."""
     group.focus(name)
-    return lpop(group, argv)
+    return lpop(group, *argv)
 
 
 def _zinterstore(group: GroupDraft, target: bytes, count_text: bytes, *argv: bytes) -> Work[int]:
@@ -162,6 +163,8 @@ def _store_options(argv: Argv, count: int) -> tuple[list[float], Callable[[float
         elif option == b"aggregate" and at < len(argv) and argv[at].lower() in _AGGREGATES:
             aggregate = _AGGREGATES[argv[at].lower()]
             at += 1
+        elif option == b"aggregate" and at < len(argv) and argv[at].lower() == b"count":
+            raise CommandError(lacks_option("aggregates only with SUM, MIN and MAX"))
         else:
             raise CommandError(SYNTAX_ERROR)
     return weights, aggregate
@@ -187,7 +190,7 @@ GROUP_COMMANDS: Final[dict[bytes, GroupCommand]] = {
     b"zinterstore": GroupCommand(-4, _zinterstore),
     b"lpop": GroupCommand(-2, _lpop, is_brief=False),
 }
-"""By lower-case name. Only scripts can call the last two."""
+"""By lower-case name. Only scripts can call ZINTERSTORE."""
 
 
 def run_in_group(group: GroupDraft, command: GroupCommand, argv: Argv) -> Any:

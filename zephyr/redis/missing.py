@@ -1,4 +1,4 @@
-"""Explanations for the Redis commands that ZephyrCache lacks, so that their error does not suggest a typo.
+"""Explanations for the Redis commands and options that ZephyrCache lacks, so that their error does not suggest a typo.
 
 The tables also have the commands of releases after Redis 7.0, and of Valkey. A command stands for all its subcommands.
 """
@@ -7,15 +7,18 @@ from __future__ import annotations
 
 from typing import Final
 
+from zephyr.redis.arguments import SYNTAX_ERROR
+
 
 def _under(command: str, subcommands: str) -> str:
     return " ".join([f"{command}|{name}" for name in subcommands.split()])
 
 
+_NO_DIGESTS: Final = "has no digests; compare the value itself, with IFEQ or IFNE"
 _BY_REASON: Final = {
     # Data
-    "keeps job queues out, because a cache evicts: it has no blocking commands, list pops or streams": (
-        "lpop rpop lmpop lmove lmovem rpoplpush blpop brpop blmpop blmove blmovem brpoplpush bzpopmin bzpopmax bzmpop "
+    "keeps job queues out, because a cache evicts: it has no blocking commands, moves between lists or streams": (
+        "lmove lmovem rpoplpush blpop brpop blmpop blmove blmovem brpoplpush bzpopmin bzpopmax bzmpop "
         "bzmove xadd xread xreadgroup xrange xrevrange xlen xdel xtrim xack xgroup xinfo xpending xclaim xautoclaim "
         "xsetid xackdel xdelex xnack xcfgset client|unblock"
     ),
@@ -23,6 +26,7 @@ _BY_REASON: Final = {
         "smove sunionstore sinterstore sdiffstore sintercard sdiffcard sunioncard zunion zinter zdiff zunionstore "
         "zinterstore zdiffstore zintercard zrangestore zmove zmovemember"
     ),
+    "pops from one list only, with LPOP and RPOP": "lmpop",
     "pops from one sorted set only, with ZPOPMIN and ZPOPMAX": "zmpop",
     "has no bitmaps, HyperLogLogs or geospatial indexes": (
         "setbit getbit bitcount bitpos bitop bitfield bitfield_ro bitrangeintarray pfadd pfcount pfmerge pfdebug "
@@ -38,10 +42,9 @@ _BY_REASON: Final = {
         "hexpire hexpireat hexpiretime hpersist hpexpire hpexpireat hpexpiretime hpttl httl hgetex hsetex saddex "
         "sexpire sexpireat sexpiretime spersist spexpire spexpireat spexpiretime spttl sttl"
     ),
-    "does this with HMGET and HDEL in a MULTI": "hgetdel",
     "does this with INCRBY and EXPIRE in a MULTI, or with a script": "increx",
     "does this with a SET for each key, which takes EX or PX": "msetex",
-    "compares before it changes a key with WATCH and MULTI, or with a script": "delex delifeq digest",
+    _NO_DIGESTS: "digest",
     "has this under its newer name, GETRANGE": "substr",
     "does not compare strings; GET both, and compare them in the client": "lcs stralgo",
     "does not sort on request; sort in the client, or keep the members in a sorted set": "sort sort_ro",
@@ -107,6 +110,11 @@ _BY_REASON: Final = {
     "shows its version in INFO server": "lolwut",
 }
 _REASONS: Final = {name.encode(): reason for reason, names in _BY_REASON.items() for name in names.split()}
+DIGEST_CONDITIONS: Final[tuple[bytes, ...]] = (b"ifdeq", b"ifdne")
+_OPTION_REASONS: Final = {
+    **dict.fromkeys(DIGEST_CONDITIONS, _NO_DIGESTS),
+    b"noscores": "has no NOSCORES; leave it out, and ignore the scores",
+}
 _MODULES: Final = frozenset(b"json ft ts bf cf cms topk tdigest graph".split())
 """What the commands of the common modules have before their dot."""
 _NOT_IN_SCRIPTS: Final = frozenset(
@@ -119,8 +127,8 @@ _NOT_IN_SCRIPTS: Final = frozenset(
 IN_SCRIPTS_OF_REDIS: Final = frozenset(
     b"bitcount bitfield bitfield_ro bitop bitpos blmpop bzmpop command copy dbsize flushall flushdb geoadd geodist "
     b"geohash geopos georadius georadius_ro georadiusbymember georadiusbymember_ro geosearch geosearchstore getbit "
-    b"info lastsave lcs lmove lmpop lolwut lpop memory migrate move object pfadd pfcount pfdebug pfmerge pfselftest "
-    b"pubsub randomkey rename renamenx restore-asking rpop rpoplpush sdiffstore select setbit sintercard sinterstore "
+    b"info lastsave lcs lmove lmpop lolwut memory migrate move object pfadd pfcount pfdebug pfmerge pfselftest "
+    b"pubsub randomkey rename renamenx restore-asking rpoplpush sdiffstore select setbit sintercard sinterstore "
     b"slowlog smove sort sort_ro substr sunionstore swapdb xack xadd xautoclaim xclaim xdel xgroup xinfo xlen "
     b"xpending xrange xread xreadgroup xrevrange xsetid xtrim zdiff zdiffstore zinter zintercard zinterstore zmpop "
     b"zrangestore zunion zunionstore".split()
@@ -144,6 +152,17 @@ def why_missing(name: bytes) -> str:
     name = name.lower()
     reason = _REASONS.get(b"module" if is_of_module(name) else name)
     return f"(ZephyrCache {reason})" if reason else ""
+
+
+def syntax_error(option: bytes) -> str:
+    """Return the error for an unknown option in lower case. It has a reason if a newer Redis or Valkey has that one."""
+    reason = _OPTION_REASONS.get(option)
+    return lacks_option(reason) if reason else SYNTAX_ERROR
+
+
+def lacks_option(reason: str) -> str:
+    """Return the error for a missing option. Libraries fall back to older commands when they see its first words."""
+    return f"{SYNTAX_ERROR} (ZephyrCache {reason})"
 
 
 def why_not_in_script(name: bytes) -> str:

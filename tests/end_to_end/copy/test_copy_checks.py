@@ -187,7 +187,7 @@ def test_a_dry_run_names_the_commands_and_keys_that_would_not_work(old, ours, co
         send(source, "script", "EVAL return 0; CONFIG SET maxmemory 0; CLIENT GETNAME")
         code, out, _ = copy(old, ours, "--dry-run")
         assert (code, b"limited: EVAL (1 call)" in out, b"operators and tools: CONFIG SET" in out) == (0, True, True)
-        send(source, "jobs", "RPUSH K a b c; LPOP K; LPOP K; CLIENT REPLY ON; RENAMENX K K")
+        send(source, "jobs", "RPUSH K a b c; RPOPLPUSH K K; RPOPLPUSH K K; CLIENT REPLY ON; RENAMENX K K")
         assert copy(old, ours, "--dry-run")[0] == 1
         source.pfadd("visitors", 1)
         source.set("text", "HYLLIE is no HyperLogLog")
@@ -196,7 +196,7 @@ def test_a_dry_run_names_the_commands_and_keys_that_would_not_work(old, ours, co
     found = json.loads(out)
     assert (code, found["supported"], {row["key"] for row in found["keys"]}) == (1, 13, {"visitors", "events"})
     calls = {row["name"]: row["calls"] for row in found["commands"] if row["outcome"] == "unsupported"}
-    assert calls == {"lpop": 2, "client|reply": 1, "pfadd": 1, "xadd": 1}
+    assert calls == {"rpoplpush": 2, "client|reply": 1, "pfadd": 1, "xadd": 1}
 
 
 def test_a_dry_run_tells_subscribers_that_there_are_no_keyspace_events(old, ours, copy):

@@ -148,7 +148,7 @@ def test_a_link_that_breaks_while_the_last_keys_are_compared_is_noticed(replica,
 
 def test_a_dry_run_at_a_replica_does_not_approve_commands_that_only_its_master_has_seen(replica, old, ours, copy):
     with client(old) as master:
-        master.lpop("jobs")
+        master.rpoplpush("jobs", "running")
     code, out, err = copy(replica, ours, "--dry-run")
     assert (code, b"100 supported" in out) == (1, True)
     assert "commands were not checked: the source is a replica" in err

@@ -78,7 +78,7 @@ def old(tmp_path):
                 writes.set(f"page:{number}", "x" * 1000, ex=3600)
             for number in range(200):
                 writes.hset(f"session:{number}", "user", number).expire(f"session:{number}", 3600)
-            writes.xadd("events", {"a": 1}).lpush("jobs", "a", "b").rpop("jobs").eval("return 1", 0).execute()
+            writes.xadd("events", {"a": 1}).lpush("jobs", "a", "b").brpop("jobs").eval("return 1", 0).execute()
         yield f"127.0.0.1:{port}"
 
 
@@ -93,7 +93,7 @@ def test_the_checklist_for_leaving_redis_prints_what_its_page_shows(old, tmp_pat
     commands, shown = zip(*steps(re.sub(TABLE, "... the type stream is not supported", session)), strict=True)
     with LocalCluster([new], name=f"manual-leaving-{os.getpid()}"), redis.Redis(port=new.redis_port) as worker:
         with pytest.raises(redis.ResponseError):
-            worker.rpop("jobs")
+            worker.brpop("jobs")
         results = typed(commands)
     for wanted, (printed, _) in zip(shown, results, strict=True):
         assert_shown(wanted, re.sub(PROGRESS, "", printed))

@@ -4,6 +4,7 @@
 """
 
 import asyncio
+import contextlib
 import gzip
 import json
 import random
@@ -76,7 +77,7 @@ FORMS = {
     "list": """
         LPUSH k e e e, RPUSH k e e e, LPUSH k e, LPUSHX k e e, RPUSHX k e, LLEN k, LINDEX k i, LRANGE k i i,
         LRANGE k 0 -1, LSET k i e, LTRIM k i i, LREM k n e, LINSERT k b e e, LPOS k e, LPOS k e l j,
-        LPOS k e l j l j l j, LPOS k e l
+        LPOS k e l j l j l j, LPOS k e l, LPOP k, RPOP k, LPOP k n, RPOP k n, RPOP k n n
     """,
 }
 ANY_TYPE = "TYPE k, EXISTS k, EXPIREAT k t, EXPIRETIME k, PERSIST k, COPY K copy, COPY K copy REPLACE, COPY K K DB i"
@@ -139,9 +140,9 @@ def steps(seed, count, *, is_large):
         yield from (("plain", words) for words in ([name, kind, *rest], [name, "copy", *rest], ["EXPIRETIME", kind]))
 
 
-async def _ask(wire, way, words):
+async def _ask(wire, way, words, script=_CALL):
     if way == "script":
-        return await wire(["EVAL", _CALL, 1, words[1], *words])
+        return await wire(["EVAL", script, 1, words[1], *words])
     if way == "multi":  # With a write, the block runs at an owner.
         reply = (await wire("MULTI", ["EXPIREAT", words[1], 4102444800, "XX"], words, "EXEC"))[-1]
         return reply if isinstance(reply, str) else reply[1]
@@ -162,7 +163,7 @@ async def _scan(wire, way, words, reply):
     found = set()
     while True:
         cursor, page = reply
-        found.update(page if words[0] == "SSCAN" else _pairs(page))
+        found.update(page if words[0] == "SSCAN" or "NOVALUES" in words else _pairs(page))
         if cursor == b"0":
             return sorted(found)
         reply = await _ask(wire, way, [*words[:2], cursor, *words[3:]])
@@ -184,9 +185,9 @@ async def _drawn(wire, way, words, reply):
     return shape
 
 
-async def observe(wire, way, words):
+async def observe(wire, way, words, script=_CALL):
     """Run a step. Return a line that is the same for all replies that Redis may give."""
-    name, reply = words[0], await _ask(wire, way, words)
+    name, reply = words[0], await _ask(wire, way, words, script)
     if name in UNORDERED:
         reply = in_order(name, reply)
     elif name in _SCANS and not isinstance(reply, str):
@@ -213,20 +214,27 @@ async def replay(wire, protocol, seed, count, is_large):
         yield (way, words[:12]), await observe(wire, way, words)
 
 
-async def record(runs):
-    """Return the lines of a redis-server for each run."""
+@contextlib.asynccontextmanager
+async def started(program, version):
+    """Start a real server whose INFO has this `version`, and connect to it."""
     port = free_port()
-    command = ["redis-server", "--bind", "127.0.0.1", "--port", str(port), "--save", ""]
+    command = [program, "--bind", "127.0.0.1", "--port", str(port), "--save", ""]
     with tempfile.TemporaryDirectory() as folder:
         process = await asyncio.create_subprocess_exec(*command, cwd=folder, stdout=subprocess.DEVNULL)
         try:
             await until(lambda: listens(port))
             async with connected(port) as wire:
-                assert b"redis_version:7.0." in await wire("INFO server")
-                return {name: [line async for _, line in replay(wire, *run)] for name, run in runs.items()}
+                assert version in await wire("INFO server")
+                yield wire
         finally:
             process.kill()
             await process.wait()
+
+
+async def record(runs):
+    """Return the lines of a redis-server for each run."""
+    async with started("redis-server", b"redis_version:7.0.") as wire:
+        return {name: [line async for _, line in replay(wire, *run)] for name, run in runs.items()}
 
 
 if __name__ == "__main__":

@@ -35,8 +35,9 @@ from zephyr.config import parse_address
 from zephyr.protocol import features
 from zephyr.protocol.keys import Key, record_key
 from zephyr.protocol.limits import CLIENT_BATCH_BYTES_MAX, key_list_bytes_max
-from zephyr.protocol.model import Address
+from zephyr.protocol.model import CLUSTER_VERSION_MAX, Address
 from zephyr.protocol.pubsub import CHANNEL
+from zephyr.redis.commands import COMMANDS, too_new
 from zephyr.redis.group_advice import without_advice
 from zephyr.redis.replies import Error
 from zephyr.resources.bulk import BulkLimits
@@ -92,6 +93,13 @@ class RedisServerState:
         """Return whether the cluster's version has databases 16 to 31."""
         node = self.commands.node
         return node is not None and node.has(features.ATOMIC_DATABASES)
+
+    def version_error(self, argv: list[bytes]) -> str:
+        """Return `too_new` for a command on one key. A node that is loading does not know its cluster's version."""
+        node = self.commands.node
+        if node is None or node.has(CLUSTER_VERSION_MAX) or self.is_loading():
+            return ""
+        return too_new(COMMANDS[argv[0].lower()], argv, node.cluster_version())
 
     def next_seed(self) -> int:
         """Return the seed for the random choices of one request."""

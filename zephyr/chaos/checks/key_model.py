@@ -13,6 +13,7 @@ swap OLD NEW             value before               persist               whethe
 put TYPE TEXT [MS]       OK                         keep                  whether the key exists; it removes the TTL
 holds TYPE TEXT [MS]     whether that is so         getex MS              value
 take TYPE TEXT [MS]      the same; it deletes       expireat MS           0 or 1; rounded down to a second
+delifeq VALUE            whether it was deleted     setifeq OLD NEW       OK or nil
 
 hget FIELD               value                      zadd MEMBER SCORE     whether it is new
 hgetall                  a=1,b=2                    zincr MEMBER NUMBER   sum
@@ -28,6 +29,7 @@ smembers                 a,b                        lrange                a,b
 rpush, lpush ITEM        length                     rpushx, lpushx ITEM   length; they make no list
 ltrim COUNT              OK; the last COUNT stay    linsert PIVOT ITEM    length, 0, or -1 without the pivot
 lset ITEM                OK or NOKEY; the first     lrem ITEM             how many were removed
+hgetdel FIELD            old value                  lpop, rpop            the first or the last item
 hlapse FIELD VALUE       OK; it removes the field if that has this value, as the expiry of a key in a group does
 hfill, sfill, zfill FIRST COUNT NUMBER              how many of these `numbered` members are new
 hcut, scut, zcut FIRST COUNT                        how many of them were removed
@@ -58,11 +60,11 @@ _STEPS = {
     },
     "string": {
         "get": "", "getdel": "", "release": "t", "swap": "tt", "getset": "t", "incr": "n", "append": "t",
-        "setrange": "t", "getex": "n",
+        "setrange": "t", "getex": "n", "delifeq": "t", "setifeq": "tt",
     },
     "hash": {
         "hget": "t", "hgetall": "", "hlen": "", "hset": "tn", "hmset": "tn", "hsetnx": "tn", "hincr": "tn", "hdel": "t",
-        "hfill": "nnn", "hcut": "nn", "hlapse": "tt",
+        "hfill": "nnn", "hcut": "nn", "hlapse": "tt", "hgetdel": "t",
     },
     "set": {"sadd": "t", "srem": "t", "spop": "", "smembers": "", "scard": "", "sfill": "nnn", "scut": "nn"},
     "zset": {
@@ -71,7 +73,7 @@ _STEPS = {
     },
     "list": {
         "rpush": "t", "lpush": "t", "rpushx": "t", "lpushx": "t", "linsert": "tt", "lset": "t", "lrem": "t",
-        "ltrim": "n", "lrange": "",
+        "ltrim": "n", "lrange": "", "lpop": "", "rpop": "",
     },
 }  # fmt: skip
 """The type that steps need, if any -> the steps."""
@@ -219,8 +221,10 @@ def _on_string(
             return None, value
         case ("getset", new):
             return Held(new), value
-        case ("release", expected):
+        case ("release" | "delifeq", expected):
             return (None, 1) if value == expected else (held, 0)
+        case ("setifeq", expected, new):
+            return (Held(new), OK) if value == expected else (held, None)
         case ("swap", expected, new):
             return Held(new) if value == expected else held, value
         case ("getex", ttl_ms) if value is not None:
@@ -268,6 +272,8 @@ def _on_list(items: list[str], step: Step) -> tuple[list[str], StepReply]:
             return ([item, *items[1:]], OK) if items else (items, NO_KEY)
         case ("lrem", item):
             return [other for other in items if other != item], items.count(item)
+        case ("lpop" | "rpop" as how,):
+            return (items, None) if not items else (items[1:], items[0]) if how == "lpop" else (items[:-1], items[-1])
         case ("ltrim", count):
             return items[-int(count) :], OK
         case _:
@@ -300,12 +306,13 @@ def _on_members(members: dict[str, str], step: Step) -> StepReply:
     removed = _removed_by(step, members)
     if removed is None:
         return _read_members(members, step)
-    return sum(members.pop(name, None) is not None for name in removed)
+    values = [members.pop(name, None) for name in removed]
+    return values[0] if step[0] == "hgetdel" else sum(value is not None for value in values)
 
 
 def _removed_by(step: Step, members: dict[str, str]) -> list[str] | None:
     match step:
-        case ("hdel" | "srem" | "zrem", name):
+        case ("hdel" | "hgetdel" | "srem" | "zrem", name):
             return [name]
         case ("hcut" | "scut" | "zcut", *_):
             return list(numbered(step))

@@ -28,7 +28,10 @@ RELEASE = "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del'
 SWAP = "local v = redis.call('get', KEYS[1]) if v == ARGV[1] then redis.call('set', KEYS[1], ARGV[2]) end return v"
 _FORMS = {
     "ttl": ["pttl"],
-    "del": ["del", "unlink"],
+    "del": ["del", "unlink", "delex"],
+    "delifeq": ["delifeq {0}", "delex ifeq {0}"],
+    "setifeq": ["set {1} ifeq {0}"],
+    "hgetdel": ["hgetdel fields 1 {0}"],
     "setxx": ["set {0} xx"],
     "setrange": ["setrange 0 {0}"],
     "getex": ["getex px {0}"],
@@ -50,7 +53,10 @@ _FORMS = {
 _ADDING = {"hash": "hset", "set": "sadd", "zset": "zadd", "list": "rpush"}
 _REMOVING = {"hcut": "hdel", "scut": "srem", "zcut": "zrem"}
 _FILLED = {"hfill": "hash", "sfill": "set", "zfill": "zset"}
-_ERRORS = {WRONG_TYPE: WRONG_TYPE, "not an integer": NOT_A_NUMBER, "not a valid float": NOT_A_NUMBER, "no such": NO_KEY}
+_ERRORS = {
+    WRONG_TYPE: WRONG_TYPE, "should be of string type": WRONG_TYPE, "not an integer": NOT_A_NUMBER,
+    "not a valid float": NOT_A_NUMBER, "no such": NO_KEY,
+}  # fmt: skip
 
 
 def commands_of(call: Call, now_unix_ms: int) -> list[list[bytes]]:
@@ -130,6 +136,8 @@ def step_reply(step: Step, reply: object) -> StepReply:
         case bytes():
             text = reply.decode(errors="replace")
             return int(text) if step[0] in ("incr", "hincr", "zincr") and is_number(text) else text
+        case [value] if step[0] == "hgetdel":
+            return step_reply(step, value)
         case dict():
             return step_reply(step, [item for pair in reply.items() for item in pair])
         case list():

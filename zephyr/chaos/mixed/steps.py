@@ -71,13 +71,13 @@ class Steps:
         rng = self._rng
         steps: dict[str, list[Step]] = {
             "": [("getdel",)],
-            "hash": [("hdel", field) for field in FIELDS],
+            "hash": [(name, field) for name in ("hdel", "hgetdel") for field in FIELDS],
             "set": [("spop",), *(("srem", member) for member in self._added["set"])],
             "zset": [
                 ("zrem", rng.choice(RANKED)), ("zpop",), ("zpopmax",), ("zremrank", "1", "2"),
                 ("zremscore", "0", str(self._values)),
             ],
-            "list": [("ltrim", "1"), ("ltrim", "3"), ("lrem", rng.choice(self._added["list"]))],
+            "list": [("ltrim", "1"), ("ltrim", "3"), ("lrem", rng.choice(self._added["list"])), ("lpop",), ("rpop",)],
         }  # fmt: skip
         return rng.choice(steps[type_name])
 

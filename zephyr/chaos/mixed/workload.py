@@ -54,6 +54,7 @@ FILLER_SHARE = 0.27
 """Size of a value that makes nodes evict, as a share of `--memory`. A node has room for two."""
 FILLED_SLOTS = 12
 _HTTP_STEPS = frozenset(["get", "set", "delete", "incr", "expire", "keep"])
+_COMPARING = ("delifeq", "setifeq")
 _IN_REDIS = {"delete": "del", "keep": "persist"}
 """What replaces a step of HTTP in another database."""
 
@@ -193,13 +194,13 @@ class Workload:
             yield from self._ask(key, *steps, node_id=watch.coordinator, condition="if-same", tag=watch.number)
 
     def _lock(self, key: str) -> Client:
-        """Take a lock, look at it shortly before it ends, and release it or hand it on with a script."""
+        """Take a lock, look at it shortly before it ends, and release it or hand it on, with a command or a script."""
         rng, token, ttl_ms = self._rng, self._steps.value(), self._rng.choice(TTLS_MS[:2])
         yield from self._ask(key, (rng.choice(["set", "setnx"]), token, str(ttl_ms)))
         yield rng.uniform(0, ttl_ms / 1000)
         yield from self._ask(key, ("get",))
-        if self._has_scripts:
-            yield from self._ask(key, rng.choice([("release", token), ("swap", token, self._steps.value())]))
+        release, swap = rng.choice([("release", "swap"), _COMPARING]) if self._has_scripts else _COMPARING
+        yield from self._ask(key, rng.choice([(release, token), (swap, token, self._steps.value())]))
 
     def _flush(self, prefix: str) -> Client:
         yield self._rng.uniform(0, 3 * SPREAD_S)

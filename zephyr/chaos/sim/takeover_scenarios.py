@@ -4,6 +4,7 @@ A seed selects the fault and the owner, so that `CASES` seeds in a row have each
 a large hash and the counter of a script that publishes. They also compete for a lock, and reset one counter with `SET`.
 
 - No increment is lost or doubled, each script returns its own message, and the lock has one holder.
+- From cluster version 10 on, `pop_client` checks its list and its lock, in an ordinary and an atomic database.
 - From cluster version 7 on, no request fails or takes `SLOWEST_MAX_S`. Only the counter that is reset may have
   unknown outcomes, because a plain write can replace a record before it is confirmed.
 - On a slow link, requests wait behind large values, but none fails, and none is taken over.
@@ -25,9 +26,11 @@ from zephyr.chaos.sim.faults import SETTINGS
 from zephyr.chaos.sim.gossip_scenarios import Case, Result
 from zephyr.chaos.sim.loss_scenarios import LossCluster
 from zephyr.chaos.sim.network import Path, Uniform
+from zephyr.chaos.sim.pop_client import UNKNOWN, PopClient
 from zephyr.chaos.sim.simulator import Ticket
 from zephyr.chaos.values import incompressible
 from zephyr.protocol import features
+from zephyr.protocol.keys import Key, record_key
 from zephyr.protocol.model import (
     CLUSTER_VERSION_MAX,
     Failure,
@@ -57,8 +60,9 @@ LARGE_FIELDS = 2000
 LONG_FIELDS = 20_000
 SLOW_LINK_BYTES_PER_S = 2e6
 LARGE_VALUE_BYTES = 600_000
-UNKNOWN = object()
-"""Stands for the reply to a request with an unknown outcome."""
+POPS_SHARE = 0.3
+"""The share of steps in which a `PopClient` sends a request too."""
+POPS_DATABASES = (0, 16)
 
 
 class _Counter:
@@ -104,6 +108,7 @@ class TakeoverRun(LossCluster):
         self._healthy: list[NodeId] = self.ids
         self._keys: dict[str, bytes] = {}
         self._counters: dict[str, _Counter] = {}
+        self._pop_clients: list[PopClient] = []
         self._is_locked = False
         self._failed_s = inf
         self._has_last_copy = False
@@ -144,6 +149,8 @@ class TakeoverRun(LossCluster):
         self._finish()
         for name, counter in self._counters.items():
             self._send(name, counter.read, counter.check_total)
+        for client in self._pop_clients:
+            client.check_rest()
         self._finish()
         self.simulation.check_buffers()
 
@@ -153,6 +160,9 @@ class TakeoverRun(LossCluster):
         for name in ("hot", "script", "large", "lock", "reset", "listed", "bulk"):
             candidates = (f"{name}-{number}".encode() for number in count())
             self._keys[name] = next(key for key in candidates if ring.owners(key_slot(key)) == owners)
+        if self.simulation.version_max >= features.NEWER_COMMANDS:
+            tag = b"{%b}" % self._keys["hot"]
+            self._pop_clients = [PopClient(tag, self.rng, partial(self._send_in, number)) for number in POPS_DATABASES]
         for name in ("hot", *cold):
             self._counters[name] = _Counter([b"incr", self._keys[name]], [b"get", self._keys[name]])
         script, large = self._keys["script"], self._keys["large"]
@@ -250,6 +260,8 @@ class TakeoverRun(LossCluster):
                 self._send(name, counter.read, partial(counter.check_read, max(counter.replies, default=0)))
             else:
                 self._send(name, counter.increment, counter.take)
+            if self._pop_clients and self.rng.random() < POPS_SHARE:
+                self.rng.choice(self._pop_clients).act()
             if self._failed_s < inf:
                 self._list()
             self._step(step_s)
@@ -265,7 +277,13 @@ class TakeoverRun(LossCluster):
         self._send("lock", [b"getdel", self._keys["lock"]], _check_unlocked)
 
     def _send(self, name: str, command: list[bytes], take: Callable[[Any], None] | None = None) -> None:
-        request = request_for(self._keys[name], [command], SETTINGS.value_max)
+        self._submit(name, self._keys[name], command, take)
+
+    def _send_in(self, database: int, command: list[bytes], take: Callable[[Any], None]) -> None:
+        self._submit(command[1].decode(), record_key(database, command[1]), command, take)
+
+    def _submit(self, name: str, key: Key, command: list[bytes], take: Callable[[Any], None] | None) -> None:
+        request = request_for(key, [command], SETTINGS.value_max)
         ticket = self.simulation.submit(self.rng.choice(self._healthy), request)
         began_s = self.simulation.now_s
 

@@ -42,6 +42,8 @@ _VERSIONS: Final = {
 NAMES_OF_REDIS: Final = [name.encode() for name in (*_LACKING, *_VERSIONS)]
 """The names that Redis defines and that may be missing here. `scripts.lua` notes when a script looks one up in vain."""
 NO_FLAGS: Final = "ERR ZephyrCache's scripts have no #! line; leave it out, and use EVAL_RO instead of no-writes"
+NO_SERVER_YET: Final = f"use redis.call; {needs_version(features.NEWER_COMMANDS, 'the name server')}"
+"""Redis lacks that name too, so `pcall` catches the error, unlike those of `NAMES_OF_REDIS`."""
 
 
 def advice(missed: str) -> str:

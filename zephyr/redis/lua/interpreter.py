@@ -16,7 +16,7 @@ from zephyr.installation import HAS_LUA
 from zephyr.protocol import features
 from zephyr.protocol.model import CLUSTER_VERSION_MAX
 from zephyr.redis.declaration import Argv
-from zephyr.redis.lua.advice import NAMES_OF_REDIS, NO_FLAGS, advice
+from zephyr.redis.lua.advice import NAMES_OF_REDIS, NO_FLAGS, NO_SERVER_YET, advice
 from zephyr.redis.lua.values import OUT_OF_MEMORY, Copier, problem_text, to_lua
 from zephyr.redis.replies import (
     REFUSALS_MAX,
@@ -62,6 +62,10 @@ WITH_OWN_KEYS: Final = (
     b"if at > count then others[at - count] = word else keys[at] = word end end return keys, others end)(%b); "
 ) + _OWN_TEXT
 """Lets a script find its declared keys among its arguments. It has no line break, so errors name the right line."""
+_OFFERS: Final = [
+    features.FULL_SCRIPTS, features.SCRIPT_PATTERNS, features.REFUSALS, features.SCRIPT_STRUCT, features.NEWER_COMMANDS,
+]  # fmt: skip
+"""The arguments of `host.offer` in `scripts.lua`."""
 _HOST: Final = files(__package__).joinpath("scripts.lua").read_bytes()
 _LIBRARIES: Final = [
     files(__package__).joinpath(f"script_{name}.lua").read_bytes()
@@ -128,8 +132,7 @@ class Interpreter:
         """Prepare a valid `EVAL script numkeys [key] [argument ...]`. Raises `CommandError` or `LimitError`."""
         if self._cluster_version != cluster_version:  # A script gets the same result from owners of older releases.
             self._cluster_version = cluster_version
-            offers = features.FULL_SCRIPTS, features.SCRIPT_PATTERNS, features.REFUSALS, features.SCRIPT_STRUCT
-            self._host["offer"](*[cluster_version >= version for version in offers])
+            self._host["offer"](*[cluster_version >= version for version in _OFFERS])
         self.refusals, self._error = (), None
         script, keys_end = self.compile(argv[1]), 3 + int(argv[2])
         if len(argv) > PIECE_ITEMS:
@@ -227,6 +230,8 @@ class Interpreter:
     def _failure(self, problem: str, line: int, missed: bytes | None) -> Error:
         if missed is not None:
             problem += f" ({advice(missed.decode())})"
+        elif problem.endswith("nonexistent global variable 'server'"):
+            problem += f" ({NO_SERVER_YET})"
         sha = script_sha(self._text.split(_OWN_TEXT, 1)[-1])
         return Error(
             f"{problem} script: {sha.decode()}, on @user_script:{line}.", "" if missed is None else UNSUPPORTED

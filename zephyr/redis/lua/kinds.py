@@ -48,8 +48,10 @@ REHEARSALS_MAX: Final = 64
 """A script whose replies have at most this many combinations gets a dry run for each."""
 RULE: Final = f"{ONE_KEY}, unless it sends only DEL, UNLINK, ZREM and SREM, and the same ones whatever they reply"
 DECIDES: Final = "a reply decides what it sends"
-_USE_OF_REDIS: Final = re.compile(rb"""\bredis\b(?:\.p?call\s*\(\s*(['"])(\w+)\1\s*[,)]|(\.(?!p?call\b)\w))?""")
-"""Finds each use of `redis`, a script's only way to commands, and the command's name if a call spells it out."""
+_USE_OF_REDIS: Final = re.compile(
+    rb"""\b(?:redis|server)\b(?:\.p?call\s*\(\s*(['"])(\w+)\1\s*[,)]|(\.(?!p?call\b)\w))?"""
+)
+"""Finds each use of `redis` or `server`, a script's only ways to commands, and the name that a call spells out."""
 _SPLITTING: Final = frozenset(REMOVALS + LISTINGS)
 _NOT_RUN: Final = Error("ERR this is a trial")
 

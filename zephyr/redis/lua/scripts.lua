@@ -202,6 +202,7 @@ for library, value in pairs(globals) do
   end
   if type(value) == "table" then globals[library] = read_only(setmetatable(value, {__index = note_miss})) end
 end
+globals.server = globals.redis -- Valkey's name for it.
 local environment = read_only(setmetatable(globals, {
   __index = function(_, name)
     if is_of_redis[name] then support.miss(name) end
@@ -233,8 +234,9 @@ local libraries_offered = {globals.cjson, globals.bit, strings.find, redis.sha1h
 local patterns_offered = {globals.pcall, strings.match, strings.gmatch, strings.gsub, support.find_pattern}
 local struct_offered = globals.struct
 
-function host.offer(has_libraries, has_patterns, has_refusals, has_struct)
+function host.offer(has_libraries, has_patterns, has_refusals, has_struct, has_server)
   is_strict = has_refusals
+  globals.server = has_server and globals.redis or nil
   globals.struct = has_struct and struct_offered or nil
   globals.cjson, globals.bit, strings.find, redis.sha1hex = unpack(has_libraries and libraries_offered or {})
   globals.pcall, strings.match, strings.gmatch, strings.gsub, support.find_pattern =

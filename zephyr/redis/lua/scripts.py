@@ -52,6 +52,7 @@ WRONG_ARITY: Final = "ERR Wrong number of args calling Redis command from script
 READ_ONLY: Final = "ERR Write commands are not allowed from read-only scripts."
 ONE_KEY: Final = "ERR a script can use only one key, which must be passed in KEYS"
 _ONLY_REMOVES: Final = f"{ONE_KEY}, unless it only removes"
+_UNKNOWN: Final = "ERR Unknown Redis command called from script"
 _NO_KEYS: Final[list[bytes]] = []
 _Result = TypeVar("_Result")
 
@@ -233,6 +234,8 @@ def _call(key: Draft, name: bytes | None, argv: Argv, *, may_write: bool) -> Any
     if command is None:
         reply = call_without_key(argv, key.now_unix_ms)
         return unknown_call(argv) if reply is None else reply
+    if command.is_unknown_at(key.cluster_version):
+        return _not_yet(command, argv)
     if not command.accepts(argv):
         return Error(WRONG_ARITY)
     if not (may_write or command.is_read):
@@ -266,11 +269,17 @@ def on_other_key(argv: Argv) -> Error:
     return Error(f"{ONE_KEY}; {command_name(argv)} uses another", ACROSS_KEYS)
 
 
+def _not_yet(command: Command, argv: Argv) -> Error:
+    """Return the reply to a command that older owners lack. `pcall` must treat it as it does there."""
+    text = f"{_UNKNOWN}: {command_name(argv)} ({needs_version(command.version, command.name.upper())})"
+    return Error(text, UNSUPPORTED if command.name in ("lpop", "rpop") else "")
+
+
 def unknown_call(argv: Argv) -> Error:
     """Return the reply to a command that is not in the table."""
     if argv[0].lower() not in LISTINGS:
         called = argv[0][:NAME_BYTES_MAX].lower()
-        text = f"ERR Unknown Redis command called from script: {command_name(argv)} {why_not_in_script(called)}"
+        text = f"{_UNKNOWN}: {command_name(argv)} {why_not_in_script(called)}"
         return Error(text.rstrip(), UNSUPPORTED if called in IN_SCRIPTS_OF_REDIS else "")
     return Error(f"ERR a script can call {command_name(argv)} only as its first command", ACROSS_KEYS)
 

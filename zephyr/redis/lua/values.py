@@ -8,7 +8,17 @@ from zephyr.installation import HAS_LUA
 from zephyr.protocol import features
 from zephyr.redis.arguments import INTEGER_MAX, INTEGER_MIN
 from zephyr.redis.draft import Draft
-from zephyr.redis.replies import DEPTH_MAX, CommandError, Error, LimitError, Reply, Typed, double_text, one_line
+from zephyr.redis.replies import (
+    DEPTH_MAX,
+    NULL_ARRAY,
+    CommandError,
+    Error,
+    LimitError,
+    Reply,
+    Typed,
+    double_text,
+    one_line,
+)
 from zephyr.resources.slices import ITEM_WORK
 
 if HAS_LUA:
@@ -27,7 +37,7 @@ def to_lua(table: Any, reply: Reply) -> object:
         return table([to_lua(table, item) for item in reply])
     if isinstance(reply, dict):
         return table([item for pair in reply.items() for item in pair])
-    return False if reply is None else reply
+    return False if reply is None or reply is NULL_ARRAY else reply
 
 
 def problem_text(raised: Any) -> str:

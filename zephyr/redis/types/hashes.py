@@ -3,22 +3,34 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
 from msgspec.msgpack import Decoder, encode
 
 from zephyr.redis.arguments import add, integer, wrong_arity
-from zephyr.redis.declaration import FAST_GROW, FAST_READ, FAST_WRITE, READ, CommandGroup
+from zephyr.redis.declaration import FAST_GROW, FAST_READ, FAST_WRITE, READ, CommandGroup, LaterOptions
 from zephyr.redis.draft import Draft
 from zephyr.redis.floats import long_double, long_sum
 from zephyr.redis.replies import ITEM_BYTES, OK, ArityError, CommandError, Reply, reply_bytes
 from zephyr.redis.types.collection import Collection, CollectionType, Members
-from zephyr.redis.types.members import draw, joined, listed, open_members, picked, put_all, random_options, remove_all
+from zephyr.redis.types.members import (
+    draw,
+    each,
+    joined,
+    listed,
+    open_members,
+    picked,
+    put_all,
+    random_options,
+    remove_all,
+)
 from zephyr.redis.types.packed import PackedMembers
-from zephyr.redis.types.scans import scan_page
+from zephyr.redis.types.scans import NO_VALUES, scan_page
 from zephyr.resources.slices import ITEM_WORK, Work
 from zephyr.store.record import ValueType
 
+_NO_FIELDS: Final = "ERR Number of fields must be a positive integer"
 _decode: Final[Callable[[bytes], dict[bytes, bytes]]] = Decoder(dict[bytes, bytes]).decode
 
 
@@ -97,6 +109,29 @@ def hdel(key: Draft, *names: bytes) -> Work[int]:
     return remove_all(key, _fields(key), names)
 
 
+@HASHES.command("hgetdel", -5, FAST_WRITE, version=10)
+def hgetdel(key: Draft, word: bytes, count: bytes, *names: bytes) -> Work[list[Any]]:
+    """HGETDEL key FIELDS count field [field ...]."""
+    fields = _fields(key)
+    if word.lower() != b"fields":
+        raise CommandError("ERR Mandatory argument FIELDS is missing or not at the right position")
+    if integer(count, _NO_FIELDS) < 1:
+        raise CommandError(_NO_FIELDS)
+    if int(count) != len(names):
+        raise CommandError("ERR The `numfields` parameter must match the number of arguments")
+    values = yield from each(key, names, partial(_first_time, fields, set()))
+    yield from remove_all(key, fields, names)
+    return values
+
+
+def _first_time(fields: Members, seen: set[bytes], name: bytes) -> bytes | None:
+    """Return a field's value, unless the command has named the field before."""
+    if name in seen:
+        return None
+    seen.add(name)
+    return fields.get(name)
+
+
 @HASHES.command("hget", 3, FAST_READ, version=2)
 def hget(key: Draft, field: bytes) -> Reply:
     """HGET key field."""
@@ -159,7 +194,7 @@ def hrandfield(key: Draft, *argv: bytes) -> Work[Reply]:
     return draw(key, fields, count if argv else None, fields.get if has_values else None)
 
 
-@HASHES.command("hscan", -3, READ, version=2)
+@HASHES.command("hscan", -3, READ, version=2, later=LaterOptions(10, (NO_VALUES,), first=3, step=2))
 def hscan(key: Draft, cursor: bytes, *argv: bytes) -> Work[Reply]:
-    """HSCAN key cursor [MATCH pattern] [COUNT count]."""
+    """HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]."""
     return scan_page(key, HASH, cursor, argv, bytes)

@@ -1,16 +1,15 @@
-"""Lists, as rate limiters and logs use them: always packed as a msgpack array of binary items."""
+"""Lists, as rate limiters, logs and chat histories use them: always packed as a msgpack array of binary items."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Final
 
 from msgspec.msgpack import encode
 
 from zephyr.redis.arguments import SYNTAX_ERROR, count_of, index_span, integer, wrong_arity
-from zephyr.redis.declaration import FAST_GROW, FAST_READ, GROW, READ, WRITE, CommandGroup
+from zephyr.redis.declaration import FAST_GROW, FAST_READ, FAST_WRITE, GROW, READ, WRITE, CommandGroup
 from zephyr.redis.draft import Draft
-from zephyr.redis.replies import ITEM_BYTES, OK, ArityError, CommandError, Reply, packed_bytes
+from zephyr.redis.replies import ITEM_BYTES, NULL_ARRAY, OK, ArityError, CommandError, Reply, packed_bytes
 from zephyr.redis.types.collection import Collection, CollectionType
 from zephyr.redis.types.packed import decode_array
 from zephyr.resources.slices import ITEM_WORK, Meter, Work
@@ -145,14 +144,33 @@ def lrem(key: Draft, count: bytes, item: bytes) -> int:
     return key.shrank(len(positions))
 
 
-def lpop(key: Draft, argv: Sequence[bytes]) -> Reply:
-    """LPOP key [count]. It is not in the table, because only scripts on a group have it."""
+@LISTS.command("lpop", -2, FAST_WRITE, version=10)
+def lpop(key: Draft, *argv: bytes) -> Reply:
+    """LPOP key [count]."""
+    return _pop(key, "lpop", argv)
+
+
+@LISTS.command("rpop", -2, FAST_WRITE, version=10)
+def rpop(key: Draft, *argv: bytes) -> Reply:
+    """RPOP key [count]."""
+    return _pop(key, "rpop", argv)
+
+
+def _pop(key: Draft, command: str, argv: tuple[bytes, ...]) -> Reply:
     if len(argv) > 1:
-        raise ArityError(wrong_arity("lpop"))
-    count = count_of(argv[0]) if argv else 1
-    popped, has_list = _list(key).items[:count], key.exists
-    _splice(key, 0, len(popped), [])
-    return None if not has_list else [*popped] if argv else popped[0]
+        raise ArityError(wrong_arity(command))
+    most = count_of(argv[0]) if argv else 1
+    items = _list(key).items
+    length = len(items)
+    count = min(most, length)
+    start = 0 if command == "lpop" else length - count
+    popped: list[Reply] = [*items[start : start + count]]
+    _splice(key, start, start + count, [])
+    if not length:
+        return NULL_ARRAY if argv else None
+    if command == "rpop":
+        popped.reverse()
+    return popped if argv else popped[0]
 
 
 @LISTS.command("llen", 2, FAST_READ, version=3, is_brief=True)

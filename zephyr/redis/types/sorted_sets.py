@@ -7,11 +7,20 @@ from typing import Any, Final
 
 from msgspec.msgpack import encode
 
-from zephyr.redis.arguments import SYNTAX_ERROR, count_of, integer
-from zephyr.redis.declaration import FAST_GROW, FAST_READ, FAST_WRITE, READ, WRITE, CommandGroup
+from zephyr.redis.arguments import SYNTAX_ERROR, count_of, integer, wrong_arity
+from zephyr.redis.declaration import FAST_GROW, FAST_READ, FAST_WRITE, READ, WRITE, CommandGroup, LaterOptions
 from zephyr.redis.draft import Draft
 from zephyr.redis.floats import double
-from zephyr.redis.replies import ITEM_BYTES, Array, CommandError, Reply, double_text, packed_bytes
+from zephyr.redis.replies import (
+    ITEM_BYTES,
+    NULL_ARRAY,
+    ArityError,
+    Array,
+    CommandError,
+    Reply,
+    double_text,
+    packed_bytes,
+)
 from zephyr.redis.types.collection import SCORE_BYTES, Collection, CollectionType, Ranked
 from zephyr.redis.types.members import (
     draw,
@@ -33,6 +42,7 @@ from zephyr.resources.slices import ITEM_WORK, Meter, Work
 from zephyr.store.record import ValueType
 
 _ADD_OPTIONS: Final = (b"nx", b"xx", b"gt", b"lt", b"ch", b"incr")
+_WITH_SCORE: Final = LaterOptions(10, (b"withscore",), first=3)
 
 
 class _SortedSet(CollectionType):
@@ -186,19 +196,31 @@ def zmscore(key: Draft, *names: bytes) -> Work[list[Any]]:
     return each(key, names, lambda member: _score(members.get(member)))
 
 
-@SORTED_SETS.command("zrank", 3, FAST_READ, version=3, is_brief=True)
-def zrank(key: Draft, member: bytes) -> int | None:
-    """ZRANK key member."""
+@SORTED_SETS.command("zrank", -3, FAST_READ, version=3, later=_WITH_SCORE, is_brief=True)
+def zrank(key: Draft, member: bytes, *argv: bytes) -> Reply:
+    """ZRANK key member [WITHSCORE]."""
+    return _rank(key, "zrank", member, argv)
+
+
+@SORTED_SETS.command("zrevrank", -3, FAST_READ, version=3, later=_WITH_SCORE, is_brief=True)
+def zrevrank(key: Draft, member: bytes, *argv: bytes) -> Reply:
+    """ZREVRANK key member [WITHSCORE]."""
+    return _rank(key, "zrevrank", member, argv)
+
+
+def _rank(key: Draft, command: str, member: bytes, argv: tuple[bytes, ...]) -> Reply:
+    if len(argv) > 1:
+        raise ArityError(wrong_arity(command))
+    if argv and argv[0].lower() != b"withscore":
+        raise CommandError(SYNTAX_ERROR)
     members = _members(key)
     score = members.get(member)
-    return None if score is None else members.rank(score + member)
-
-
-@SORTED_SETS.command("zrevrank", 3, FAST_READ, version=3, is_brief=True)
-def zrevrank(key: Draft, member: bytes) -> int | None:
-    """ZREVRANK key member."""
-    rank = zrank(key, member)
-    return None if rank is None else _members(key).count() - 1 - rank
+    if score is None:
+        return NULL_ARRAY if argv else None
+    rank = members.rank(score + member)
+    if command == "zrevrank":
+        rank = members.count() - 1 - rank
+    return [rank, _score(score)] if argv else rank
 
 
 @SORTED_SETS.command("zrandmember", -2, READ, version=3, is_random=True)

@@ -4,34 +4,49 @@ from __future__ import annotations
 
 from typing import Final
 
-from zephyr.redis.arguments import INTEGER_MIN, SYNTAX_ERROR, add, integer
-from zephyr.redis.declaration import FAST_GROW, FAST_READ, FAST_WRITE, GROW, READ, CommandGroup
+from zephyr.redis.arguments import INTEGER_MIN, SYNTAX_ERROR, add, integer, wrong_arity
+from zephyr.redis.declaration import FAST_GROW, FAST_READ, FAST_WRITE, GROW, READ, CommandGroup, LaterOptions
 from zephyr.redis.draft import Draft
 from zephyr.redis.expiry import EX, PX, SCALES
 from zephyr.redis.floats import long_double, long_sum
-from zephyr.redis.replies import OK, CommandError, Reply
+from zephyr.redis.keys import delete
+from zephyr.redis.missing import DIGEST_CONDITIONS, syntax_error
+from zephyr.redis.replies import OK, ArityError, CommandError, Reply
 from zephyr.redis.types.combining import all_ok, joined
 
 STRINGS: Final = CommandGroup("Strings")
 _EXPIRY_OPTIONS: Final = dict.fromkeys(SCALES, "expiry")
-_SET_OPTIONS: Final = {**_EXPIRY_OPTIONS, b"keepttl": "expiry", b"nx": "condition", b"xx": "condition", b"get": "get"}
+_COMPARISONS: Final[tuple[bytes, ...]] = (b"ifeq", b"ifne")
+_CONDITIONS: Final = dict.fromkeys((b"nx", b"xx", *_COMPARISONS), "condition")
+_SET_OPTIONS: Final = {**_EXPIRY_OPTIONS, **_CONDITIONS, b"keepttl": "expiry", b"get": "get"}
 _GETEX_OPTIONS: Final = {**_EXPIRY_OPTIONS, b"persist": "expiry"}
 """Option -> its group. The options of a group exclude each other."""
 
 
-def _options(argv: tuple[bytes, ...], groups: dict[bytes, str]) -> tuple[dict[str, bytes], bytes]:
-    """Return the chosen option of each group, and the argument of the expiry option."""
+def _options(argv: tuple[bytes, ...], groups: dict[bytes, str]) -> tuple[dict[str, bytes], bytes, bytes]:
+    """Return the chosen option of each group, the argument of the expiry option, and that of the comparison."""
     chosen: dict[str, bytes] = {}
     time: bytes | None = b""
+    compared: bytes | None = b""
     rest = iter(argv)
     for option in map(bytes.lower, rest):
-        if option not in groups or chosen.setdefault(groups[option], option) != option:
+        if option not in groups:
+            raise CommandError(syntax_error(option) if groups is _SET_OPTIONS else SYNTAX_ERROR)
+        if chosen.setdefault(groups[option], option) != option:
             raise CommandError(SYNTAX_ERROR)
         if option in SCALES:
             time = next(rest, None)
-    if time is None:
+        elif option in _COMPARISONS:
+            compared = next(rest, None)
+    if time is None or compared is None:
         raise CommandError(SYNTAX_ERROR)
-    return chosen, time
+    return chosen, time, compared
+
+
+def _meets(key: Draft, condition: bytes, compared: bytes) -> bool:
+    if condition in _COMPARISONS:
+        return (key.string() == compared) == (condition == b"ifeq")
+    return key.exists == (condition == b"xx")
 
 
 @STRINGS.command("get", 2, FAST_READ, version=2, returns_value=True)
@@ -41,19 +56,21 @@ def get(key: Draft) -> Reply:
 
 
 @STRINGS.command("mset", -3, GROW, version=2, is_brief=True, key_step=2, combine=all_ok)
-@STRINGS.command("set", -3, GROW, version=2, is_brief=True)  # But see `has_brief_replies`.
+@STRINGS.command("set", -3, GROW, version=2, later=LaterOptions(10, _COMPARISONS, first=3), is_brief=True)
 def set_(key: Draft, value: bytes, *argv: bytes) -> Reply:
-    """SET key value [NX | XX] [GET] [EX | PX | EXAT | PXAT time | KEEPTTL].
+    """SET key value [NX | XX | IFEQ value | IFNE value] [GET] [EX | PX | EXAT | PXAT time | KEEPTTL].
+
+    With GET, its reply is not brief (`zephyr.redis.blocks.has_brief_replies`).
 
     On its own, an unconditional SET is a plain write, and does not come here (`zephyr.redis.requests.command_request`).
     """
-    chosen, time = _options(argv, _SET_OPTIONS)
+    chosen, time, compared = _options(argv, _SET_OPTIONS)
     expiry = chosen.get("expiry", b"")
     expires_unix_ms = key.expires_unix_ms if expiry == b"keepttl" else 0
     if expiry in SCALES:
         expires_unix_ms = SCALES[expiry].read(time, key.now_unix_ms, "set")
     old = key.string() if "get" in chosen else None
-    if chosen.get("condition") == (b"nx" if key.exists else b"xx"):
+    if "condition" in chosen and not _meets(key, chosen["condition"], compared):
         return old
     key.replace(value, expires_unix_ms)
     return old if "get" in chosen else OK
@@ -99,10 +116,40 @@ def getdel(key: Draft) -> Reply:
     return value
 
 
+@STRINGS.command("delex", -2, FAST_WRITE, version=10, is_brief=True, counts_as="delete")
+def delex(key: Draft, *argv: bytes) -> int:
+    """DELEX key [IFEQ value | IFNE value]."""
+    if not argv:
+        return delete(key)
+    if len(argv) != 2:
+        raise ArityError(wrong_arity("delex"))
+    condition = argv[0].lower()
+    if condition in DIGEST_CONDITIONS:
+        raise CommandError(syntax_error(condition))
+    if key.exists and key.type_name != "string":
+        raise CommandError("ERR Key should be of string type if conditions are specified")
+    if key.exists and condition not in _COMPARISONS:
+        raise CommandError("ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE")
+    return _delete_if(key, condition, argv[1])
+
+
+@STRINGS.command("delifeq", 3, FAST_WRITE, version=10, is_brief=True, counts_as="delete")
+def delifeq(key: Draft, compared: bytes) -> int:
+    """DELIFEQ key value."""
+    return _delete_if(key, b"ifeq", compared)
+
+
+def _delete_if(key: Draft, condition: bytes, compared: bytes) -> int:
+    if not key.exists:
+        key.vacate()  # An owner outside the quorum may still have the value.
+        return 0
+    return delete(key) if _meets(key, condition, compared) else 0
+
+
 @STRINGS.command("getex", -2, FAST_WRITE, version=2, counts_as="patch")
 def getex(key: Draft, *argv: bytes) -> Reply:
     """GETEX key [EX | PX | EXAT | PXAT time | PERSIST]."""
-    chosen, time = _options(argv, _GETEX_OPTIONS)
+    chosen, time, _ = _options(argv, _GETEX_OPTIONS)
     value, expiry = key.string(), chosen.get("expiry", b"")
     if expiry in SCALES:  # Without a value, Redis does not read the time.
         key.expire(0 if value is None else SCALES[expiry].read(time, key.now_unix_ms, "getex"))

@@ -10,6 +10,7 @@ from zephyr.api.resp.session import RedisSession
 from zephyr.api.resp.wire.encoding import verbatim
 from zephyr.protocol.pubsub import CHANNEL, PATTERN, SHARD_CHANNEL
 from zephyr.redis.arguments import SYNTAX_ERROR, integer, is_integer
+from zephyr.redis.missing import lacks_option
 from zephyr.redis.replies import OK, CommandError, one_line
 from zephyr.system.clock import monotonic_s
 
@@ -18,6 +19,13 @@ TYPE_BYTES_MAX: Final = 128
 """Limit of an unknown type in an error."""
 _TYPES: Final = (b"normal", b"pubsub", b"master", b"replica", b"slave")
 _BAD_ID: Final = "ERR client-id should be greater than 0"
+_NEWER_FILTERS: Final = frozenset(
+    b"maxage name idle flags lib-name lib-ver db capa ip not-type not-id not-user not-addr not-laddr not-name "
+    b"not-flags not-lib-name not-lib-ver not-db not-capa not-ip".split()
+)
+_LIST_FILTERS_OF_VALKEY: Final = _NEWER_FILTERS | {b"user", b"addr", b"laddr", b"skipme"}
+_NO_LIST_FILTER: Final = lacks_option("lists clients only by TYPE or ID")
+_NO_KILL_FILTER: Final = lacks_option("selects clients only by ID, TYPE, USER, ADDR and LADDR")
 
 
 def whoami(session: RedisSession) -> object:
@@ -42,7 +50,7 @@ def list_(session: RedisSession, *options: bytes) -> object:
         ids = {b"%d" % other.id for other in sessions}.intersection(texts)  # A set of all texts would take long.
         sessions = [other for other in sessions if b"%d" % other.id in ids]
     elif options:
-        raise CommandError(SYNTAX_ERROR)
+        raise CommandError(_NO_LIST_FILTER if options[0].lower() in _LIST_FILTERS_OF_VALKEY else SYNTAX_ERROR)
     return verbatim("".join(map(_described, sessions)))
 
 
@@ -84,7 +92,7 @@ def _filter(name: bytes, value: bytes) -> Callable[[RedisSession], bool]:
         return lambda other: other.info.local_address.encode() == value
     if name == b"user":
         return lambda other: _user(other).encode() == value
-    raise CommandError(SYNTAX_ERROR)
+    raise CommandError(_NO_KILL_FILTER if name in _NEWER_FILTERS else SYNTAX_ERROR)
 
 
 def _kill_all(session: RedisSession, tests: list[Callable[[RedisSession], bool]]) -> int:

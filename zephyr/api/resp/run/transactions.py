@@ -30,7 +30,7 @@ from zephyr.api.resp.run.work import RECEIVERS, CommandTask, PartialReply, PerKe
 from zephyr.api.resp.session import RedisSession
 from zephyr.api.resp.spec import UNKNOWN, CommandKind, CommandSpec, Trait
 from zephyr.api.resp.tracking import encode_invalidations
-from zephyr.api.resp.wire.encoding import COPIED_BYTES_MAX, NULL_ARRAY, PIECE_ITEMS_MAX, ChunkedReply, encode_into
+from zephyr.api.resp.wire.encoding import COPIED_BYTES_MAX, PIECE_ITEMS_MAX, ChunkedReply, encode_into
 from zephyr.api.resp.wire.parser import WORD_OVERHEAD_BYTES, argv_bytes
 from zephyr.protocol import features
 from zephyr.protocol.keys import group_name, has_one_tag, is_atomic, key_database, key_name, record_name
@@ -38,7 +38,7 @@ from zephyr.protocol.model import ReadRequest
 from zephyr.redis.arguments import is_integer
 from zephyr.redis.group_advice import ADVICE
 from zephyr.redis.objects import OBJECTS
-from zephyr.redis.replies import OK, CommandError, Error, Publishing, TooLargeError, reply_bytes
+from zephyr.redis.replies import NULL_ARRAY, OK, CommandError, Error, Publishing, TooLargeError, reply_bytes
 from zephyr.redis.requests import watch_condition
 from zephyr.resources.slices import Work
 

@@ -6,7 +6,7 @@ from collections.abc import Generator
 from dataclasses import dataclass
 from typing import Any, Final
 
-from zephyr.redis.replies import Array, Error, Listing, PackedItems, Typed, double_text
+from zephyr.redis.replies import NULL_ARRAY, Array, Error, Listing, PackedItems, Typed, double_text
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,7 +30,6 @@ COPIED_BYTES_MAX: Final = 4 << 10
 """A longer string in a long reply is a piece of its own, and so is not copied."""
 _BYTES_PER_ITEM: Final = 256
 """A string counts as one more item for so many bytes."""
-NULL_ARRAY: Final = EncodedReply(b"*-1\r\n", b"_\r\n")
 
 
 def verbatim(text: str) -> EncodedReply:
@@ -59,8 +58,14 @@ def encode(reply: object, protocol: int) -> bytes:
         return encode(double_text(reply), 2) if protocol == 2 else b",%b\r\n" % double_text(reply)
     if type(reply) is Typed:
         return encode(reply.plain(), 2) if protocol == 2 else _encode_typed(reply)
-    items = _items_of(reply)
-    return _head(reply, len(items), protocol) + _encode_items(reply, items, protocol)
+    return _encode_array(reply, protocol)
+
+
+def _encode_array(array: object, protocol: int) -> bytes:
+    if array is NULL_ARRAY:
+        return b"*-1\r\n" if protocol == 2 else b"_\r\n"
+    items = _items_of(array)
+    return _head(array, len(items), protocol) + _encode_items(array, items, protocol)
 
 
 def _items_of(array: object) -> list[Any]:
