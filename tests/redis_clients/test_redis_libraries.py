@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
@@ -13,6 +14,7 @@ import flask
 import flask_caching
 import flask_limiter
 import flask_session
+import glide_sync
 import limits
 import pytest
 import redis
@@ -262,6 +264,23 @@ def test_pytheus_adds_up_the_floats_of_several_processes(urls):
         metrics.Counter("spent", "dollars", registry=own).inc(0.25)
         metrics.Gauge("credit", "dollars", ["user"], registry=own).labels(user="ada").dec(0.5)
     assert {"spent 0.75", 'credit{user="ada"} -1.5'} <= {*exposition.generate_metrics(own).splitlines()}
+
+
+def test_the_cluster_client_of_valkey_follows_the_advice_to_select_database_16(cluster_urls):
+    both = glide_sync.Script("return {redis.call('INCR', KEYS[1]), redis.call('INCR', KEYS[2])}")
+    seeds = [glide_sync.NodeAddress("127.0.0.1", int(cluster_urls[0].rpartition(":")[2]))]
+    settings = [
+        glide_sync.GlideClusterClientConfiguration(seeds, database_id=number, request_timeout=5000)
+        for number in (0, 16)
+    ]
+    with (
+        contextlib.closing(glide_sync.GlideClusterClient.create(settings[0])) as client,
+        pytest.raises(glide_sync.RequestError, match="cluster clients of Valkey"),
+    ):
+        client.invoke_script(both, ["{0}:a", "{0}:b"])
+    with contextlib.closing(glide_sync.GlideClusterClient.create(settings[1])) as client:
+        for tag in range(20):  # Each node is the primary of some.
+            assert client.invoke_script(both, [f"{{{tag}}}:a", f"{{{tag}}}:b"]) == [1, 1]
 
 
 @pytest.mark.parametrize("command", [("node", "clients.js"), GO_TEST], ids=["node", "go"])

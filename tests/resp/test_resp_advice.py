@@ -57,6 +57,12 @@ async def test_a_missing_subcommand_says_what_to_use_instead(redis):
         assert advice in await redis(command)
 
 
+async def test_config_set_says_that_no_setting_turns_on_keyspace_events(served, redis):
+    reply = await redis("CONFIG SET maxmemory 1 Notify-Keyspace-Events Ex")
+    [row] = served.api.commands.counts.error_stats.rows()
+    assert ("support keyspace events" in reply, "flags" in reply, row.detail in reply) == (True, False, True)
+
+
 def test_no_client_is_told_to_repeat_what_waits_for_an_upgrade():
     for detail, code in (("no replica answers", "TRYAGAIN"), (needs_version(2, "DEL"), "ERR")):
         reply = error_reply(refusal_of(Outcome(Failure.UNAVAILABLE, detail)), may_repeat=True)

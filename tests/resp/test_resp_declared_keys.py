@@ -6,6 +6,7 @@ import pytest
 
 from tests.support.contexts import pin_cluster_version
 from tests.support.resp.wire import serving
+from zephyr.redis.group_advice import TAG_ADVICE
 from zephyr.telemetry.error_stats import DETAIL_CHARACTERS_MAX
 
 LATCH = "redisson_unlock_latch:{lock}:1"
@@ -32,7 +33,7 @@ async def test_one_that_touches_only_its_first_key_is_one_update_if_all_have_one
     await redis("SET a 7")
     served.asked.clear()
     assert (await redis(script(text, "a {a}b")), [*served.asked], await redis("GET a")) == (8, [b"a"], b"8")
-    assert (await redis(script(text, "a b"))).startswith("-CROSSSLOT a script can use only one key")
+    assert (await redis(script(text, "a b"))).startswith(f"-CROSSSLOT {TAG_ADVICE}a script can use only one key")
     assert await redis("GET a") == b"8"
 
 

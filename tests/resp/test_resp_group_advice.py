@@ -1,4 +1,4 @@
-"""A refusal names database 16 exactly if the request runs there."""
+"""A refusal states the rule of groups exactly if a group would run the request. It shows a tag if the keys lack one."""
 
 import pytest
 
@@ -28,52 +28,105 @@ RUNS_THERE = [
     watched("{t}a", "MSET {t}a 1 {t}b 1"),
     watched("{t}full", "RENAME {t}full {t}b"),
 ]
+INCR_BOTH = "redis.call('INCR', KEYS[1]) return redis.call('INCR', KEYS[2])"
+NEEDS_A_TAG = [
+    script(INCR_BOTH, "<a <b"),
+    script(INCR_BOTH, "<{u}a <{v}a"),
+    script(INCR_BOTH, "{t}a <t"),
+    script(INCR_BOTH, "<t {t}a"),
+    script("local call = redis.call return call('INCR', KEYS[2])", "<a <b"),
+    script("return redis.call('INCR', KEYS[1] .. ':b')", "<a"),
+    script("return redis.call('INCR', '<other')", "{t}a {t}b"),
+    script("redis.call('INCR', KEYS[2]) return redis.call('INCR', '<other')", "{t}a {t}b"),
+    script("if redis.call('exists', KEYS[1]) == 1 then return redis.call('incr', '<other') end", "{t}full {t}b"),
+    script("redis.call('del', '{t}b') return redis.call('incr', '<other')", "{t}a"),
+    script("redis.call('del', KEYS[2]) return redis.call('incr', KEYS[1])", "<a <b"),
+    ["MULTI", *script(INCR_BOTH, "<a <b"), "EXEC"],
+    ["MSETNX {t}a 1 <{u}b 1"],
+    watched("<chat <chat:messages", "HSET <chat f v", "RPUSH <chat:messages m"),
+    watched("{t}a <b", "INCR {t}a"),
+    watched("{t}a", "INCR {t}b", "INCR <b"),
+    watched("{t}a", "INCR {t}b", *script("return redis.call('incr', KEYS[2])", "{t}a <b")),
+]
+"""They run once each `<` is replaced with the tag `{t}`."""
 FAILS_THERE_TOO = [
-    script("redis.call('INCR', KEYS[1]) return redis.call('INCR', KEYS[2])", "{t}a t"),
-    script("redis.call('INCR', KEYS[1]) return redis.call('INCR', KEYS[2])", "{t}a {u}a"),
-    script("return redis.call('INCR', KEYS[1] .. ':b')", "a"),
-    script("return redis.call('INCR', 'other')", "{t}a {t}b"),
-    script("redis.call('INCR', KEYS[2]) return redis.call('INCR', 'other')", "{t}a {t}b"),
-    script("if redis.call('exists', KEYS[1]) == 1 then return redis.call('incr', 'other') end", "{t}full {t}b"),
-    script("redis.call('del', '{t}b') return redis.call('incr', 'other')", "{t}a"),
     script("return redis.call('smove', KEYS[1], KEYS[2], 'm')", "{t}a {t}b"),
+    script("return redis.call('xadd', KEYS[2], '*', 'a', 1)", "<a <b"),
+    script("redis.call('incr', KEYS[1] .. 'b') return cmsgpack.pack(1)", "<a"),
     script("return redis.call('setrange', KEYS[1], 2000000, 'x')", "{t}a"),
-    ["MSETNX {t}a 1 {u}b 1"],
+    script("return redis.call('append', KEYS[1], ('x'):rep(2^20 - 1))", "{t}full"),
+    script("return redis.call('incr', '<a')", ""),
     ["RPOPLPUSH {t}a {t}b"],
-    watched("{t}a b", "INCR {t}a"),
-    watched("{t}a", "INCR {t}b", "INCR b"),
     watched("{t}a", "INCR {t}b", "DBSIZE"),
+    watched("<a", *script("return redis.call('keys', '*')", "")),
     watched("{t}a", "SELECT 2", "INCR {t}b"),
     watched("{t}full", "COPY {t}full {t}b DB 2"),
-    watched("{t}a", "INCR {t}b", *script("return redis.call('incr', KEYS[2])", "{t}a b")),
 ]
+EXAMPLE = "{user1}:a and {user1}:b"
 
 
-async def last_reply(redis, commands):
-    return repr((await redis("SET {t}full 1", *commands))[-1])
+def with_tag(commands, tag):
+    return [with_tag(item, tag) if isinstance(item, list) else str(item).replace("<", tag) for item in commands]
 
 
-@pytest.mark.parametrize("commands", RUNS_THERE + FAILS_THERE_TOO, ids=lambda commands: str(commands)[:90])
-async def test_a_refusal_names_database_16_exactly_if_the_request_runs_there(redis, commands):
-    here = await last_reply(redis, commands)
-    await redis("SELECT 16")
-    there = await last_reply(redis, commands)
-    is_refused = [code in reply for reply in (here, there) for code in ("-ERR", "-CROSSSLOT", "-EXECABORT")]
-    runs = commands in RUNS_THERE
-    assert (any(is_refused[:3]), any(is_refused[3:])) == (True, not runs), (here, there)
-    assert ("database 16" in here[:DETAIL_CHARACTERS_MAX], "database 16" in there) == (runs, False), here
+async def last_reply(redis, commands, database=0, tag=""):
+    return repr((await redis(["SELECT", database], "SET {t}full 10", *with_tag(commands, tag)))[-1])
 
 
-@pytest.mark.parametrize("obstacle", ["cluster port", "cluster version"])
-async def test_no_refusal_names_database_16_where_the_client_cannot_select_it(obstacle):
-    async with serving(redis_cluster="on" if obstacle == "cluster port" else "off") as served:
+def is_refused(reply):
+    return any(code in reply for code in ("-ERR", "-CROSSSLOT", "-EXECABORT"))
+
+
+def advice_in(reply):
+    """Return whether `/debug` shows the whole rule, and an example of a tag."""
+    shown = reply[:DETAIL_CHARACTERS_MAX]
+    return "one hash tag" in shown and "database 16 (or any up to 31" in shown, EXAMPLE in shown
+
+
+def name_of(commands):
+    return str(commands)[:90]
+
+
+@pytest.mark.parametrize("commands", RUNS_THERE, ids=name_of)
+async def test_a_refusal_of_keys_with_one_tag_names_the_database(redis, commands):
+    here, there = await last_reply(redis, commands), await last_reply(redis, commands, 16)
+    assert (is_refused(here), advice_in(here), is_refused(there)) == (True, (True, False), False), (here, there)
+
+
+@pytest.mark.parametrize("commands", NEEDS_A_TAG, ids=name_of)
+async def test_a_refusal_of_other_keys_also_shows_a_tag(redis, commands):
+    for database in (0, 16):
+        reply = await last_reply(redis, commands, database)
+        assert (is_refused(reply), advice_in(reply)) == (True, (True, True)), (database, reply)
+    assert not is_refused(await last_reply(redis, commands, 16, "{t}"))
+
+
+@pytest.mark.parametrize("commands", FAILS_THERE_TOO, ids=name_of)
+async def test_a_refusal_that_no_group_mends_has_no_such_advice(redis, commands):
+    for database, tag in ((0, ""), (16, ""), (16, "{t}")):
+        reply = await last_reply(redis, commands, database, tag)
+        assert (is_refused(reply), "database 16" in reply) == (True, False), (database, reply)
+
+
+async def test_a_move_out_of_a_group_shows_a_tag_unless_it_leaves_the_database(redis):
+    assert advice_in(await last_reply(redis, ["RENAME {t}full b"], 16)) == (True, True)
+    assert advice_in(await last_reply(redis, ["COPY {t}full {t}b DB 2"], 16)) == (False, False)
+
+
+async def test_a_cluster_client_learns_which_clients_can_select_the_database():
+    async with serving(redis_cluster="on") as served:
         redis = await served.connect()
-        if obstacle == "cluster version":
-            pin_cluster_version(served.node, 8)
-        replies = [await last_reply(redis, commands) for commands in RUNS_THERE]
-        await last_reply(redis, script("redis.pcall('incr', '{t}b')", "{t}a"))
-        assert [reply for reply in replies if "database 16" in reply or "-E" not in reply] == []
-        assert [row for row in error_rows(served) if "database 16" in row] == []
+        for commands in RUNS_THERE:
+            assert "cluster clients of Valkey" in await last_reply(redis, commands), commands
+            assert not is_refused(await last_reply(redis, commands, 16)), commands
+
+
+async def test_no_refusal_names_database_16_before_the_cluster_has_it(served, redis):
+    pin_cluster_version(served.node, 8)
+    replies = [await last_reply(redis, commands) for commands in RUNS_THERE + NEEDS_A_TAG]
+    await last_reply(redis, script("redis.pcall('incr', '{t}b')", "{t}a"))
+    assert [reply for reply in replies if "database 16" in reply or not is_refused(reply)] == []
+    assert [row for row in error_rows(served) if "database 16" in row] == []
 
 
 async def test_debug_shows_the_advice_that_a_script_has_ignored(served, redis):

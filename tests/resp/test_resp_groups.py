@@ -203,10 +203,15 @@ async def test_a_watch_that_has_dropped_an_expired_key_still_holds(redis, skip_a
     assert await transaction(redis, "INCR {t}a") == [1]
 
 
-async def test_a_full_group_refuses_a_whole_block_and_advises_an_ordinary_database(redis):
+SET_NEW = "return redis.call('set', '{t}new', 1)"
+
+
+async def test_a_full_group_refuses_a_whole_block_and_advises_an_ordinary_database_only_to_a_lone_command(redis):
     await redis(["MSET", *[word for number in range(GROUP_KEYS_MAX) for word in (f"{{t}}{number}", 1)]])
     error, *_ = replies = await transaction(redis, "INCR {t}0", "SET {t}new 1")
-    assert ("is full at 1000 keys" in error, "ordinary database" in error, replies) == (True, True, [error] * 2)
+    assert ("is full at 1000 keys" in error, "ordinary database" in error, replies) == (True, False, [error] * 2)
+    errors = await redis("SET {t}new 1", "MSET {t}new 1 {t}0 1", "COPY {t}0 {t}new", script(SET_NEW, "{t}0"))
+    assert ["ordinary database" in error for error in errors] == [True, True, False, False]
     assert await transaction(redis, "SET {t}new 1", "DEL {t}1", "GET {t}0") == [OK, 1, b"1"]
 
 
@@ -218,6 +223,14 @@ async def test_a_group_has_the_size_of_one_value():
         for command in (["SET", "{t}b", "x" * 3000], ["SADD", "{t}s", "x" * 3000], "COPY {t}a {t}b", copies):
             assert "is full" in await redis(command), command
         assert await redis("RENAME {t}a {t}b", "STRLEN {t}b") == [OK, 3000]
+
+
+async def test_a_list_that_fills_its_group_is_not_sent_to_a_database_with_the_same_limit():
+    async with serving(value_max=4096, node_settings={"value_max": 4096}) as served:
+        redis = await served.connect()
+        await redis("SELECT 16", ["RPUSH", "{t}a", "x" * 3000], ["SADD", "{u}a", "x" * 3000])
+        errors = await redis(["RPUSH", "{t}a", "y" * 3000], ["SADD", "{u}a", "y" * 3000])
+        assert [("is full" in error, "ordinary database" in error) for error in errors] == [(True, False), (True, True)]
 
 
 async def test_a_block_stops_once_it_has_added_far_too_many_keys(redis):

@@ -9,6 +9,7 @@ from tests.support.resp.wire import serving
 from tests.support.waiting import until
 from zephyr.protocol.model import Failure
 from zephyr.protocol.tokens import Role, TokenLine
+from zephyr.redis.group_advice import TAG_ADVICE
 from zephyr.redis.lua.interpreter import Interpreter
 
 EACH = "local count = 0 for _, key in ipairs(KEYS) do count = count + redis.call('del', key) end return count"
@@ -112,7 +113,7 @@ async def test_the_name_of_its_command_may_be_an_argument_and_it_need_not_send_a
 async def test_any_other_is_refused_with_nothing_applied(served, redis, text):
     await redis(*FILLING)
     before, served.asked[:] = await state(redis), []
-    assert (await redis(script(with_calls(text), "a b"))).startswith(REFUSED)
+    assert (await redis(script(with_calls(text), "a b"))).replace(TAG_ADVICE, "").startswith(REFUSED)
     assert served.asked == []
     assert await state(redis) == before
 
@@ -144,7 +145,7 @@ async def test_a_short_script_runs_exactly_if_no_reply_decides_about_a_command(r
         await redis("DEL a b c", *[f"SET {key} 1" for key in present])
         reply, left = await redis(script(text, "a b c"), "KEYS *")
         verdicts.add(is_fixed := len(sent) == 1)
-        assert reply == "$-1" if is_fixed else reply.startswith(REFUSED), text
+        assert reply == "$-1" if is_fixed else reply.replace(TAG_ADVICE, "").startswith(REFUSED), text
         assert {key.decode() for key in left} == present - {*(sent.pop() if is_fixed else ())}, text
     assert verdicts == {True, False}
 

@@ -11,7 +11,7 @@ from zephyr.protocol.keys import GROUP_KEYS_MAX, group_name, is_group, key_name
 from zephyr.protocol.model import CLUSTER_VERSION_MAX, ReadRequest
 from zephyr.redis.draft import Draft
 from zephyr.redis.replies import ACROSS_KEYS, TOO_LARGE, UNSUPPORTED, RefusedBlockError
-from zephyr.redis.types.collection import Collection
+from zephyr.redis.types.collection import Collection, Members
 from zephyr.store.entry import UnpackedEntry, unpack_entry
 from zephyr.store.group import cell_entry, cell_of, group_cells, group_entry
 
@@ -54,6 +54,8 @@ class GroupDraft(Draft):
     ) -> None:
         super().__init__(None, now_unix_ms, value_max, seed, cluster_version)
         self.group = group
+        self.needs_group = True
+        """Whether the block may rely on changing several keys together. The caller of its commands sets it."""
         self._stored = entry
         self._cells: dict[bytes, bytes] = {}
         """The stored keys, from the first `focus` on."""
@@ -68,12 +70,15 @@ class GroupDraft(Draft):
         opened = self._open.get(name)
         if opened is None:
             if group_name(name) != self.group:
-                raise RefusedBlockError(_OTHER_KEY, ACROSS_KEYS)
+                self._meet_other_key()
             if self._in_focus is None:
                 self._load()
             cell = self._cells.get(name)
             opened = self._open[name] = _OpenKey(name, None if cell is None else cell_entry(cell))
         self._in_focus, self._entry, self._collection = opened, opened.entry, opened.collection
+
+    def _meet_other_key(self) -> None:
+        raise RefusedBlockError(_OTHER_KEY, ACROSS_KEYS)
 
     def _load(self) -> None:
         stored = self._stored
@@ -92,7 +97,7 @@ class GroupDraft(Draft):
                 self._open.pop(opened.name, None)
             has_too_many = len(self._open) > (1 + PASSING_FACTOR) * GROUP_KEYS_MAX
             if has_too_many or self._added_bytes > PASSING_FACTOR * self.value_max:
-                raise self._full()
+                raise self._full(has_several=True)
 
     def key_entry(self) -> UnpackedEntry | None:
         """Return the entry of the key in focus."""
@@ -121,20 +126,35 @@ class GroupDraft(Draft):
         stored_bytes = 0 if stored is None else len(stored.value)  # It may be from a higher `--value-max`.
         size_bytes = 0 if changed is None else len(changed.value)
         if len(cells) > GROUP_KEYS_MAX or size_bytes > max(self.value_max, stored_bytes):
-            raise self._full()
+            raise self._full(has_several=len(cells) > 1)
         return changed
 
     def check_size(self, size_bytes: int) -> None:
         """Refuse the whole block, and not only its command, if one value cannot fit into the group."""
         if size_bytes > self.value_max:
-            raise self._full()
+            raise self._full(has_several=False)
 
-    def _full(self) -> RefusedBlockError:
+    def _full(self, *, has_several: bool) -> RefusedBlockError:
+        """An ordinary database helps only without transactions, and has the same limit for one string or list."""
         limits = f"{GROUP_KEYS_MAX} keys or {self.value_max} bytes (--value-max)"
-        advice = "keep larger data in an ordinary database, 0 to 15"
+        advice = "remove some of its data, or spread it over several tags"
+        if not self.needs_group and (has_several or isinstance(self._collection, Members)):
+            advice += ", or use an ordinary database, 0 to 15, if no script or transaction needs the group"
         return RefusedBlockError(
             f"ERR the group of this hash tag is full at {limits}; {advice}; nothing was changed", TOO_LARGE
         )
+
+
+class TrialGroup(GroupDraft):
+    """An empty group that takes any key, as if the user had given all keys its tag. It is never stored."""
+
+    def __init__(self, group: bytes, like: Draft) -> None:
+        super().__init__(group, None, like.now_unix_ms, like.value_max, 0, like.cluster_version)
+        self.meter = like.meter
+        self.has_other_keys = False
+
+    def _meet_other_key(self) -> None:
+        self.has_other_keys = True
 
 
 def read_draft(request: ReadRequest, record: bytes | None, now_unix_ms: int, value_max: int) -> Draft:

@@ -5,6 +5,7 @@ The tables also have the commands of releases after Redis 7.0, and of Valkey. A 
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 from zephyr.redis.arguments import SYNTAX_ERROR
@@ -115,6 +116,7 @@ _OPTION_REASONS: Final = {
     **dict.fromkeys(DIGEST_CONDITIONS, _NO_DIGESTS),
     b"noscores": "has no NOSCORES; leave it out, and ignore the scores",
 }
+_SETTING_WORDS_MAX: Final = 64
 _MODULES: Final = frozenset(b"json ft ts bf cf cms topk tdigest graph".split())
 """What the commands of the common modules have before their dot."""
 _NOT_IN_SCRIPTS: Final = frozenset(
@@ -144,12 +146,14 @@ def is_of_module(name: bytes) -> bool:
     return module in _MODULES and rest.replace(b"_", b"").isalpha()
 
 
-def why_missing(name: bytes) -> str:
-    """Return the end of the error for an unknown `command` or `command|subcommand`.
+def why_missing(name: bytes, argv: Sequence[bytes] = ()) -> str:
+    """Return the end of the error for an unknown `command` or `command|subcommand`, whose `argv` may tell more.
 
     The text is empty unless Redis has the command.
     """
     name = name.lower()
+    if name == b"config|set" and b"notify-keyspace-events" in map(bytes.lower, argv[2:_SETTING_WORDS_MAX:2]):
+        return "(ZephyrCache does not support keyspace events, and no setting turns them on)"
     reason = _REASONS.get(b"module" if is_of_module(name) else name)
     return f"(ZephyrCache {reason})" if reason else ""
 

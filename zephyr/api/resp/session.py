@@ -38,7 +38,7 @@ from zephyr.protocol.limits import CLIENT_BATCH_BYTES_MAX, key_list_bytes_max
 from zephyr.protocol.model import CLUSTER_VERSION_MAX, Address
 from zephyr.protocol.pubsub import CHANNEL
 from zephyr.redis.commands import COMMANDS, too_new
-from zephyr.redis.group_advice import without_advice
+from zephyr.redis.group_advice import for_cluster_client, without_advice
 from zephyr.redis.replies import Error
 from zephyr.resources.bulk import BulkLimits
 from zephyr.system.clock import monotonic_s
@@ -227,8 +227,10 @@ class RedisSession:
         self.api.statistics.count_refusals(self.sender(), spec, map(self.shown, refusals))
 
     def shown(self, error: Error) -> Error:
-        """Return an error as this client gets it: without the advice of a database that it cannot select."""
-        return error if self.api.has_atomic_databases() and not self.server_port.is_cluster else without_advice(error)
+        """Return an error as this client gets it, with only such advice on groups as it can follow."""
+        if not self.api.has_atomic_databases():
+            return without_advice(error)
+        return for_cluster_client(error) if self.server_port.is_cluster else error
 
     def key(self, name: bytes) -> Key:
         """Return the key of the record that holds this name in the selected database."""

@@ -26,17 +26,17 @@ from zephyr.protocol.keys import is_atomic, record_name
 from zephyr.redis.commands import COMMANDS
 from zephyr.redis.declaration import EVAL_RO, Argv
 from zephyr.redis.draft import Draft
-from zephyr.redis.group_advice import advised
+from zephyr.redis.group_advice import ADVICE, advised
 from zephyr.redis.lua.interpreter import WITH_OWN_KEYS, Interpreter, allowance_bytes
 from zephyr.redis.lua.scripts import (
     LISTINGS,
     ONE_KEY,
     WRONG_ARITY,
     Scripts,
+    advice_on_groups,
     call_without_key,
     command_name,
     declared_keys,
-    runs_in_group,
     script_key,
 )
 from zephyr.redis.lua.values import Copier
@@ -103,7 +103,19 @@ def classifying(
 
     Raises `CommandError` if it is refused, and `LimitError`, also beyond `count_max` removals.
     """
-    dry_run = _DryRun(interpreter, argv, key, database)
+    refusal = ""
+    try:
+        return (yield from _classifying(_DryRun(interpreter, argv, key, database), argv, key, database, count_max))
+    except AcrossKeysError as error:
+        refusal = str(error)
+    way_out = yield from advice_on_groups(interpreter, key, argv)
+    is_in_group = way_out == ADVICE and is_atomic(database)
+    raise AcrossKeysError(refusal if is_in_group else advised(refusal, way_out))
+
+
+def _classifying(
+    dry_run: _DryRun, argv: list[bytes], key: Draft, database: int, count_max: int
+) -> Work[Atomic | Split]:
     opening = dry_run.opening()
     if opening != "removes":
         return Split(None) if opening == "lists" else atomic(argv, key.cluster_version)
@@ -115,8 +127,7 @@ def classifying(
     if refusal and len(records_of(database, declared_keys(argv))) > 1:
         return Atomic(argv, script_key(argv, key.cluster_version, refusal))
     if refusal:
-        would_run = not is_atomic(database) and (yield from runs_in_group(interpreter, key, argv))
-        raise AcrossKeysError(advised(refusal) if would_run else refusal)
+        raise AcrossKeysError(refusal)
     if len(dry_run.names) == 1 and len(dry_run.removals) > 1 and can_exist(name := dry_run.names.pop()):
         return Atomic([argv[0], WITH_OWN_KEYS % argv[2] + argv[1], b"1", name, *argv[3:]], name)
     return Split(dry_run.removals)

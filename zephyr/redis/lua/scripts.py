@@ -17,9 +17,9 @@ from zephyr.redis.arguments import integer, wrong_arity
 from zephyr.redis.commands import COMMANDS, finishing, run_command
 from zephyr.redis.declaration import EVAL_RO, Argv, Command
 from zephyr.redis.draft import WORK_MAX, Draft
-from zephyr.redis.group_advice import advised, with_advice
+from zephyr.redis.group_advice import ADVICE, TAG_ADVICE, advised, with_advice
 from zephyr.redis.group_commands import GROUP_COMMANDS, run_in_group
-from zephyr.redis.groups import GroupDraft
+from zephyr.redis.groups import GroupDraft, TrialGroup
 from zephyr.redis.lua.interpreter import CPU_MAX_S, Interpreter, allowance_bytes
 from zephyr.redis.lua.lock_libraries import advice, is_unlock_latch
 from zephyr.redis.lua.values import OUT_OF_MEMORY, Copier
@@ -123,27 +123,49 @@ class Scripts:
         except LimitError as error:
             interpreter.finish()
             limit = error.with_traceback(None)
-        if refused and (yield from runs_in_group(interpreter, key, argv, refused[0])):
-            key.refusals = key.refusals[:earlier_count] + tuple(map(with_advice, key.refusals[earlier_count:]))
-            reply = with_advice(reply) if isinstance(reply, Error) else reply
+        has_left_group = (
+            isinstance(key, GroupDraft) and isinstance(limit, RefusedBlockError) and limit.reason == ACROSS_KEYS
+        )
+        if has_left_group or (refused and not isinstance(key, GroupDraft)):
+            way_out = yield from advice_on_groups(interpreter, key, argv, refused[0] if refused else ())
+            later = [with_advice(error, way_out) for error in key.refusals[earlier_count:]]
+            key.refusals = key.refusals[:earlier_count] + tuple(later)
+            reply = with_advice(reply, way_out) if isinstance(reply, Error) else reply
             if isinstance(limit, RefusedBlockError):
-                limit = RefusedBlockError(advised(str(limit)), limit.reason)
+                limit = RefusedBlockError(advised(str(limit), way_out), limit.reason)
         self._idle = interpreter
         if limit is not None:
             raise limit
         return reply
 
+    def advice_at_once(self, key: Draft, argv: Argv) -> str:
+        """Like `advice_on_groups`, for keys of several slots. A trial that outlasts one slice counts as passed."""
+        interpreter, self._idle = self._idle or Interpreter(), None
+        trial = Sliced(advice_on_groups(interpreter, key, argv))
+        if not trial.advance():
+            return TAG_ADVICE
+        self._idle = interpreter
+        return trial.result()
 
-def runs_in_group(interpreter: Interpreter, key: Draft, argv: Argv, refused: Argv = ()) -> Work[bool]:
-    """Return whether an atomic database would run a script that was refused here, by a trial on an empty group.
 
-    There, the script may take another branch than here. So the trial also includes the call that was `refused`.
-    """
+def advice_on_groups(interpreter: Interpreter, key: Draft, argv: Argv, refused: Argv = ()) -> Work[str]:
+    """Return the advice for a script that was refused on this key. It is empty unless a group would run the script."""
     names = declared_keys(argv)
-    if isinstance(key, GroupDraft) or key.cluster_version < features.ATOMIC_DATABASES or not has_one_tag(names):
-        return False
-    group = GroupDraft(group_name(names[0]), None, key.now_unix_ms, key.value_max, 0, key.cluster_version)
-    group.meter = key.meter
+    if not names or key.cluster_version < features.ATOMIC_DATABASES:
+        return ""
+    group = TrialGroup(group_name(names[0]), key)
+    if not (yield from runs_in_group(interpreter, group, argv, refused)):
+        return ""
+    if has_one_tag(names) and not (group.has_other_keys or isinstance(key, GroupDraft)):
+        return ADVICE
+    return "" if advice(argv) else TAG_ADVICE  # The advice for its library is simpler to follow.
+
+
+def runs_in_group(interpreter: Interpreter, group: TrialGroup, argv: Argv, refused: Argv = ()) -> Work[bool]:
+    """Return whether a script runs on an empty group.
+
+    There, the script may take another branch than where it was refused. So the trial also includes the `refused` call.
+    """
     try:
         yield from _running(interpreter, group, argv, [])
         result: Any = _call(group, None, refused, may_write=True) if refused else None
@@ -155,12 +177,12 @@ def runs_in_group(interpreter: Interpreter, key: Draft, argv: Argv, refused: Arg
 
 
 def _running(interpreter: Interpreter, key: Draft, argv: Argv, refused: list[Argv]) -> Work[Reply]:
-    """Run a script. The first of its calls that is refused goes into `refused`."""
+    """Run a script. The first of its calls that is refused, other than for its size, goes into `refused`."""
     allowance = allowance_bytes(key.value_max)
     key.allow(key.script_work)
     key.script_work = 0
     try:
-        name = script_key(argv, key.cluster_version)
+        name = None if isinstance(key, TrialGroup) else script_key(argv, key.cluster_version)
         interpreter.start(argv, allowance, key.cluster_version)
     except CommandError as error:
         return error_of(error)
@@ -180,7 +202,7 @@ def _running(interpreter: Interpreter, key: Draft, argv: Argv, refused: list[Arg
                 result = _call(key, name, call, may_write=may_write)
             if is_work(result):
                 result = yield from _aside(interpreter, finishing(result))
-            if isinstance(result, Error) and result.is_refusal and not refused:
+            if isinstance(result, Error) and result.reason in (ACROSS_KEYS, UNSUPPORTED) and not refused:
                 refused.append(call)
             interpreter.give(_unless_refused(result, argv) if others or has_group else result, copier)
         if others or has_group:

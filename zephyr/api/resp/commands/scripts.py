@@ -12,9 +12,10 @@ from zephyr.protocol import features
 from zephyr.protocol.model import CLUSTER_VERSION_MAX
 from zephyr.redis.blocks import SCRIPTS_OFF, run_block
 from zephyr.redis.draft import Draft
+from zephyr.redis.group_advice import advised
 from zephyr.redis.lua.kinds import Atomic, atomic, evident, records_of
 from zephyr.redis.lua.scripts import declared_keys
-from zephyr.redis.replies import OK, CommandError, Error, reply_bytes
+from zephyr.redis.replies import OK, AcrossKeysError, CommandError, Error, reply_bytes
 
 EVIDENT_WORDS_MAX: Final = 20_000
 """Loading more arguments takes much of a script's time, so its trial run gets a turn of its own."""
@@ -59,6 +60,13 @@ def evident_kind(session: RedisSession, argv: list[bytes]) -> Atomic | None:
         cache.interpreter.compile(argv[1])
         return None
     return evident(cache.interpreter, argv, local_draft(session), session.database)
+
+
+def explained(session: RedisSession, argv: list[bytes], refusal: AcrossKeysError) -> AcrossKeysError:
+    """Return a refusal of `evident_kind` with the advice on groups."""
+    return AcrossKeysError(
+        advised(str(refusal), _cache(session).interpreter.advice_at_once(local_draft(session), argv))
+    )
 
 
 def local_draft(session: RedisSession) -> Draft:

@@ -126,7 +126,8 @@ class CommandStats:
             statistics.count_nameless(sender, UNREADABLE, error)
         else:
             name, is_public = unknown_name(names[1 if prefix else 0])
-            statistics.count_unknown(sender, prefix + name, why_missing(full_name).strip("()"), is_public=is_public)
+            advice = why_missing(full_name, argv if isinstance(argv, list) else ())
+            statistics.count_unknown(sender, prefix + name, advice.strip("()"), is_public=is_public)
 
 
 def _name_arguments(argv: Parsed) -> list[bytes]:

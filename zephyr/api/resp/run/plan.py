@@ -17,7 +17,7 @@ from functools import partial
 from typing import Final, NoReturn
 
 from zephyr.api.errors import RefusedError
-from zephyr.api.limits import check_value_length
+from zephyr.api.limits import check_value_length, checked_key
 from zephyr.api.resp.commands import scripts
 from zephyr.api.resp.commands.copying import MoveCommand
 from zephyr.api.resp.queued import WORDS_PER_STEP
@@ -28,10 +28,10 @@ from zephyr.api.resp.spec import CommandKind, CommandSpec
 from zephyr.api.resp.window import SHARING_MAX
 from zephyr.api.resp.wire.packed_keys import PackedKeys
 from zephyr.config import KEY_BYTES_MAX, SHORT_KEY_BYTES_MAX
-from zephyr.protocol.keys import group_name, has_one_tag, is_atomic, is_group
+from zephyr.protocol.keys import group_name, has_one_tag, is_atomic, is_group, key_database
 from zephyr.redis.arguments import wrong_arity
 from zephyr.redis.declaration import EVAL, EVAL_RO
-from zephyr.redis.group_advice import advised
+from zephyr.redis.group_advice import TAG_ADVICE, advice_of, advised
 from zephyr.redis.lua.kinds import Atomic
 from zephyr.redis.publishing import publication_of
 from zephyr.redis.replies import AcrossKeysError, ArityError, CommandError, Publishing
@@ -74,7 +74,10 @@ def plan_deletion(session: RedisSession, spec: CommandSpec, keys: PackedKeys) ->
 def check_divisible(database: int, spec: CommandSpec, argv: list[bytes]) -> None:
     """Refuse MSETNX of several keys, unless they are in one group."""
     if _is_indivisible(spec, argv):
-        fits_group = has_one_tag(argv[1 :: spec.keys[2]])
+        names = argv[1 :: spec.keys[2]]
+        if len(longest := max(names, key=len)) > KEY_BYTES_MAX:  # No group would take it either.
+            checked_key(longest)
+        fits_group = has_one_tag(names)
         if not (fits_group and is_atomic(database)):
             refuse(fits_group=fits_group)
 
@@ -82,7 +85,7 @@ def check_divisible(database: int, spec: CommandSpec, argv: list[bytes]) -> None
 def refuse(*, fits_group: bool = False) -> NoReturn:
     """Refuse a command that cannot run key by key."""
     refusal = f"ERR this command makes a write to one key depend on another, and {NOT_ACROSS_KEYS}"
-    raise AcrossKeysError(advised(refusal) if fits_group else refusal)
+    raise AcrossKeysError(advised(refusal, advice_of(has_tag=fits_group)))
 
 
 def _is_indivisible(spec: CommandSpec, argv: list[bytes]) -> bool:
@@ -92,7 +95,9 @@ def _is_indivisible(spec: CommandSpec, argv: list[bytes]) -> bool:
 def _in_group(spec: CommandSpec, argv: list[bytes], move: MoveCommand) -> PerKeyCommand:
     """Plan a move as one command of its group. A move of several steps would tear that group."""
     if move.old != move.new:
-        raise AcrossKeysError(f"CROSSSLOT {spec.title} cannot move a key into or out of the group of a hash tag")
+        refusal = f"CROSSSLOT {spec.title} cannot move a key into or out of the group of a hash tag"
+        stays_in_database = key_database(move.old) == key_database(move.new)
+        raise AcrossKeysError(advised(refusal, TAG_ADVICE) if stays_in_database else refusal)
     return PerKeyCommand(spec, [*argv[:3], *[word for word in argv[3:] if word.lower() == b"replace"]], argv[1])
 
 
@@ -142,7 +147,10 @@ def _read_or_removed(session: RedisSession, spec: CommandSpec, name: bytes) -> b
 
 
 def _script(session: RedisSession, spec: CommandSpec, argv: list[bytes]) -> object:
-    kind = scripts.evident_kind(session, argv)
+    try:
+        kind = scripts.evident_kind(session, argv)
+    except AcrossKeysError as refusal:
+        raise scripts.explained(session, argv, refusal) from None
     return CommandTask(SplitScript(session, spec, argv).classify) if kind is None else atomic_plan(session, spec, kind)
 
 

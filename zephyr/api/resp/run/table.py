@@ -63,7 +63,7 @@ def find(argv: list[bytes]) -> CommandSpec:
     if spec.subcommands and len(argv) > 1:
         if argv[1].lower() not in spec.subcommands:
             name = one_line(argv[1][:QUOTED_BYTES_MAX])
-            advice = why_missing(argv[0] + b"|" + argv[1][:QUOTED_BYTES_MAX])
+            advice = why_missing(argv[0] + b"|" + argv[1][:QUOTED_BYTES_MAX], argv)
             raise CommandError(f"ERR unknown subcommand '{name}'. Try {spec.name.upper()} HELP. {advice}".rstrip())
         spec = spec.subcommands[argv[1].lower()]
     if not spec.accepts(len(argv)):

@@ -36,7 +36,7 @@ from zephyr.protocol import features
 from zephyr.protocol.keys import group_name, has_one_tag, is_atomic, key_database, key_name, record_name
 from zephyr.protocol.model import ReadRequest
 from zephyr.redis.arguments import is_integer
-from zephyr.redis.group_advice import ADVICE
+from zephyr.redis.group_advice import advice_of
 from zephyr.redis.objects import OBJECTS
 from zephyr.redis.replies import NULL_ARRAY, OK, CommandError, Error, Publishing, TooLargeError, reply_bytes
 from zephyr.redis.requests import watch_condition
@@ -221,15 +221,19 @@ def _always_splits(spec: CommandSpec) -> bool:
     return spec.splits and spec.kind is not CommandKind.MOVE
 
 
-def _fits(command: QueuedCommand, database: int, group: bytes) -> bool:
-    """Return whether a command could run under a WATCH of this group, if its database were atomic."""
-    spec, names = command.spec, command.names()
-    if spec.kind is CommandKind.SCRIPT:
-        names = command.argv[3 : 3 + int(command.argv[2])] if is_integer(command.argv[2]) else []
+def _keys_of(command: QueuedCommand) -> list[bytes]:
+    """Return the keys of a command, and all that a script declares."""
+    if command.spec.kind is not CommandKind.SCRIPT:
+        return command.names()
+    return command.argv[3 : 3 + int(command.argv[2])] if is_integer(command.argv[2]) else []
+
+
+def _fits(command: QueuedCommand, database: int) -> bool:
+    """Return whether a command could run under a WATCH in this database, if all keys were in one group."""
+    spec = command.spec
     leaves_database = spec.kind is CommandKind.MOVE and b"db" in map(bytes.lower, command.argv[3:])
-    return (
-        command.database == database and not (_always_splits(spec) or leaves_database) and has_one_tag([group, *names])
-    )
+    may_list = spec.kind is CommandKind.SCRIPT and not _keys_of(command)
+    return command.database == database and not (_always_splits(spec) or leaves_database or may_list)
 
 
 def _shapes_blocks(spec: CommandSpec) -> bool:
@@ -367,10 +371,9 @@ class _ExecRun:
 
     def _unwatchable(self, watched: WatchedKey) -> CommandError:
         database = key_database(watched.key)
-        would_run = not is_atomic(database) and all(
-            _fits(command, database, watched.group) for command in self._commands
-        )
-        return CommandError(aborted(ADVICE + _NOT_WATCHABLE if would_run and watched.group else _NOT_WATCHABLE))
+        has_tag = has_one_tag([watched.group, *[name for command in self._commands for name in _keys_of(command)]])
+        would_run = not (has_tag and is_atomic(database)) and all(_fits(item, database) for item in self._commands)
+        return CommandError(aborted(advice_of(has_tag=has_tag) + _NOT_WATCHABLE if would_run else _NOT_WATCHABLE))
 
     async def replies(self) -> list[object]:
         """Run the blocks that are left, and return the reply to each command."""
