@@ -9,7 +9,7 @@ import pytest
 from tests.support.api.surveys import NOW_MS, Documents
 from tools.reference.runbook_entries import entries
 from zephyr.diagnosis.catalogue import KINDS
-from zephyr.documents.info import ABOVE_VALUE_MAX
+from zephyr.documents.info import ABOVE_VALUE_MAX, NEEDS_GROUP
 from zephyr.documents.notices import notice_codes
 from zephyr.telemetry.causes import causes
 
@@ -181,6 +181,22 @@ def test_the_step_names_the_setting_for_which_most_requests_are_refused(reason, 
     documents.infos["n2"]["troubles"] = [{"reason": reason, "recent": count}, {"reason": "wrong-type", "recent": 50}]
     [found] = documents.diagnosis().findings
     assert (found["code"], found["next_step"][: len(step)]) == ("requests-refused", step)
+
+
+@pytest.mark.parametrize(
+    ("count", "other_count", "is_advised"),
+    [(1, 0, None), (1, 99, False), (30, 0, True), (30, 99, True), (20, 10, True)],
+)
+def test_requests_that_keep_needing_a_group_get_its_rule_and_a_warning_of_rate_limiters(count, other_count, is_advised):
+    documents = Documents()
+    documents.infos["n2"]["troubles"] = [
+        {"command": "EVALSHA", "reason": "across-keys", "summary": NEEDS_GROUP, "recent": count},
+        {"reason": "wrong-type", "recent": other_count},
+    ]
+    assert documents.found() == ([] if is_advised is None else ["requests-refused"])
+    for found in documents.diagnosis().findings:
+        said = "one hash tag" in found["next_step"], "database 16" in found["next_step"], "limiters" in found["impact"]
+        assert (said, found["severity"]) == ((is_advised,) * 3, "warning")
 
 
 def test_failing_requests_and_healing_belong_to_the_fault_that_causes_them():

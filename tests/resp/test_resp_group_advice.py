@@ -4,6 +4,8 @@ import pytest
 
 from tests.support.contexts import pin_cluster_version
 from tests.support.resp.wire import serving
+from zephyr.api.admin.client_stats import client_stats_fields
+from zephyr.documents.info import NEEDS_GROUP
 from zephyr.telemetry.error_stats import DETAIL_CHARACTERS_MAX
 
 
@@ -132,6 +134,13 @@ async def test_no_refusal_names_database_16_before_the_cluster_has_it(served, re
 async def test_debug_shows_the_advice_that_a_script_has_ignored(served, redis):
     assert await redis(*script("redis.pcall('incr', '{t}b') return 1", "{t}a")) == 1
     assert ["database 16" in row for row in error_rows(served)] == [True]
+
+
+@pytest.mark.parametrize("commands", [*RUNS_THERE, *NEEDS_A_TAG, *FAILS_THERE_TOO], ids=name_of)
+async def test_the_diagnosis_learns_which_refusals_a_group_would_mend(served, redis, commands):
+    await last_reply(redis, commands)
+    rows = client_stats_fields(served.api.commands.counts.error_stats, served.api.commands.slow_log, 0)["troubles"]
+    assert [row["summary"] == NEEDS_GROUP for row in rows] == [commands not in FAILS_THERE_TOO]
 
 
 def error_rows(served):

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from zephyr.diagnosis.requests import is_mistake, recent_errors
 from zephyr.diagnosis.survey import Survey
+from zephyr.diagnosis.symptoms import MANY_ERRORS
 from zephyr.documents.cluster import Finding
+from zephyr.documents.info import NEEDS_GROUP
 
 _ETCD_REFUSALS = {
     "authentication": "Check --etcd-user and --etcd-password on {nodes}.",
@@ -24,6 +26,15 @@ _OF_CLIENTS = {
     ),
 }
 """By the reasons of most refused requests, the summary and the step."""
+_OF_GROUPS = (
+    "Scripts or transactions keep being refused because their keys are not in one group",
+    "Some rate limiters then let every request through without an error, and a lock may be out of action.",
+    (
+        "Give their keys one hash tag, as in {user1}:a and {user1}:b, and let the client use database 16, or any up to "
+        "31. `zephyr top --show errors` has its address."
+    ),
+)
+"""The summary, the impact and the step."""
 
 
 def with_settings_named(survey: Survey, found: Finding) -> Finding:
@@ -44,6 +55,10 @@ def _name_client_settings(survey: Survey, found: Finding) -> None:
         if 2 * sum(row["recent"] for row in survey.errors if row["reason"] in reasons) > mistakes:
             found["summary"] = summary
             found["next_step"] = f"{step} `zephyr top --show errors` has their addresses."
+            return
+    for_groups = recent_errors(survey, lambda row: row["summary"] == NEEDS_GROUP).total()
+    if for_groups >= MANY_ERRORS or 2 * for_groups > mistakes:
+        found["summary"], found["impact"], found["next_step"] = _OF_GROUPS
 
 
 def _name_etcd_settings(survey: Survey, found: Finding) -> None:

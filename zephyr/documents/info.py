@@ -7,6 +7,8 @@ from zephyr.documents.setup import SetupState
 
 ABOVE_VALUE_MAX = "value above --value-max"
 """A `summary` of errors on which the diagnosis relies, also in the documents of older releases."""
+NEEDS_GROUP = "needs one hash tag and database 16"
+"""Another one, for the refusals that a group would mend."""
 
 
 class LoadCounts(TypedDict):

@@ -6,9 +6,10 @@ import re
 
 from zephyr.api.errors import VALUE_TOO_LARGE
 from zephyr.api.http.targets import key_text
-from zephyr.documents.info import ABOVE_VALUE_MAX, ClientStats, ErrorRow, SentRequest, SlowRow
+from zephyr.documents.info import ABOVE_VALUE_MAX, NEEDS_GROUP, ClientStats, ErrorRow, SentRequest, SlowRow
 from zephyr.protocol.keys import key_database, key_name
 from zephyr.protocol.tokens import SECRET_CHARACTERS_MIN
+from zephyr.redis.group_advice import has_advice
 from zephyr.redis.replies import TOO_LARGE
 from zephyr.telemetry.error_stats import UNKNOWN_COMMAND, ErrorCount, ErrorStats, Sender
 from zephyr.telemetry.slow_log import Rank, SlowLog
@@ -48,7 +49,7 @@ def _summary(row: ErrorCount) -> str:
         return "not supported"
     if row.reason in (TOO_LARGE, VALUE_TOO_LARGE.name) and row.detail.endswith("(--value-max)"):
         return ABOVE_VALUE_MAX
-    return ""
+    return NEEDS_GROUP if row.sender.protocol == "redis" and has_advice(row.detail) else ""
 
 
 def _shown(detail: str) -> str:
