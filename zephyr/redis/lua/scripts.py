@@ -11,7 +11,7 @@ from typing import Any, Final, TypeVar, cast
 from zephyr.protocol import features
 from zephyr.protocol.keys import group_name, has_one_tag
 from zephyr.protocol.pubsub import Publication
-from zephyr.protocol.versions import needs_version
+from zephyr.protocol.versions import UPGRADE_ADVICE, needs_version
 from zephyr.redis import publishing
 from zephyr.redis.arguments import integer, wrong_arity
 from zephyr.redis.commands import COMMANDS, finishing, run_command
@@ -177,7 +177,7 @@ def runs_in_group(interpreter: Interpreter, group: TrialGroup, argv: Argv, refus
 
 
 def _running(interpreter: Interpreter, key: Draft, argv: Argv, refused: list[Argv]) -> Work[Reply]:
-    """Run a script. The first of its calls that is refused, other than for its size, goes into `refused`."""
+    """Run a script. The first of its calls whose refusal a group may mend goes into `refused`."""
     allowance = allowance_bytes(key.value_max)
     key.allow(key.script_work)
     key.script_work = 0
@@ -202,7 +202,7 @@ def _running(interpreter: Interpreter, key: Draft, argv: Argv, refused: list[Arg
                 result = _call(key, name, call, may_write=may_write)
             if is_work(result):
                 result = yield from _aside(interpreter, finishing(result))
-            if isinstance(result, Error) and result.reason in (ACROSS_KEYS, UNSUPPORTED) and not refused:
+            if isinstance(result, Error) and not refused and _may_need_group(result):
                 refused.append(call)
             interpreter.give(_unless_refused(result, argv) if others or has_group else result, copier)
         if others or has_group:
@@ -216,6 +216,11 @@ def _running(interpreter: Interpreter, key: Draft, argv: Argv, refused: list[Arg
     key.script_work = _work_of(interpreter.finish())
     key.meter.work += key.script_work
     return Publishing(publications, reply) if publications else reply
+
+
+def _may_need_group(error: Error) -> bool:
+    """No group has more room than a key, and an error that waits for an upgrade names its way out already."""
+    return error.reason in (ACROSS_KEYS, UNSUPPORTED) and UPGRADE_ADVICE not in error.text
 
 
 def _unless_refused(reply: Reply, script: Argv) -> Reply:

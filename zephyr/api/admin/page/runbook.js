@@ -63,7 +63,8 @@ export const RUNBOOK = {
   "zephyrrequestsrefused": [
     ["text", "An application keeps getting the same error. You may not have noticed, because many cache libraries treat an error as a miss. This lists the command, the client's address and the message:"],
     ["commands", "zephyr top --show errors"],
-    ["text", "For 401, 403, `NOAUTH` or `NOPERM`, give the application a token with the right role. For `tls-handshake`, let it trust the certificate's CA. For `CROSSSLOT` or an unknown command, change it to use supported commands. For `overloaded`, add nodes."],
+    ["text", "For 401, 403, `NOAUTH` or `NOPERM`, give the application a token with the right role. For `tls-handshake`, let it trust the certificate's CA. For an unknown command, change it to use supported commands. For `overloaded`, add nodes."],
+    ["text", "If scripts or transactions are refused because their keys are not in one group, act soon: some rate limiters then let every request through. Give those keys one hash tag, and let the client use database 16. The list of libraries has the settings that we know."],
   ],
   "value-too-large": [
     ["text", "A refused write leaves the key's old value in place. Many libraries hide the error, so your application may go on reading stale data. Find the client, and delete the keys that it could not overwrite:"],
