@@ -5,6 +5,7 @@ import random
 
 import pytest
 
+from tests.support.simulation.cluster import gossip_seeds
 from tests.support.simulation.restarts import (
     KEY,
     assert_losses_are_reported,
@@ -13,7 +14,7 @@ from tests.support.simulation.restarts import (
     stop_and_save,
     write,
 )
-from zephyr.protocol.events import LeaveRequested, TransactKey
+from zephyr.protocol.events import LeaveRequested, PeerConnected, SendPeer, StopRequested, TransactKey
 from zephyr.protocol.operations import RingText
 
 KEYS = [b"key-%d" % number for number in range(30)]
@@ -243,3 +244,12 @@ def test_a_new_process_does_not_join_a_stop_of_which_a_sleeper_has_not_heard():
     cluster.until(lambda: cluster.node("n4").record.full_stop)
     cluster.wait(3)
     assert cluster.is_running("n4")
+
+
+def test_a_node_that_connects_just_after_a_full_stop_is_told_of_it():
+    cluster = filled_cluster(3, etcd=(), join=gossip_seeds(3))
+    cluster.order("n1", StopRequested())
+    cluster.until(lambda: cluster.node("n1").record.full_stop)
+    node = cluster.node("n1")
+    effects = node.handle(PeerConnected(cluster.node("n2").swim.member), cluster.instant("n1"))
+    assert any(isinstance(effect, SendPeer) and node.record.text in effect.arguments for effect in effects)
