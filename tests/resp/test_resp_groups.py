@@ -203,6 +203,27 @@ async def test_a_watch_that_has_dropped_an_expired_key_still_holds(redis, skip_a
     assert await transaction(redis, "INCR {t}a") == [1]
 
 
+@pytest.mark.parametrize(("commands", "hits", "misses"), [
+    (["GET {t}a"], 1, 0),
+    (["GET {t}absent"], 0, 1),
+    (["GET {t}a", "GET {t}absent", "TTL {t}absent", "HGETALL {t}hash", "HGETALL {t}absent", "HLEN {t}absent"], 2, 4),
+    (["MGET {t}a {t}absent {none}a {none}b"], 1, 3),
+    ([["MGET", "{t}a", *[f"{{{tag}}}{number}" for tag in ("t", "none") for number in range(100)]]], 1, 200),
+    (["MULTI", "GET {t}a", "TTL {t}a", "GET {t}absent", "HLEN {t}hash", "EXEC"], 2, 1),
+    (["OBJECT ENCODING {t}absent", "MEMORY USAGE {t}a"], 1, 1),
+    (["WATCH {t}absent"], 0, 1),
+    (["GET {t}", "EXISTS {t}value"], 0, 2),
+])  # fmt: skip
+async def test_hits_and_misses_count_by_the_named_key_as_in_an_ordinary_database(served, commands, hits, misses):
+    counts = served.api.commands.counts
+    for database in (1, 16):
+        redis = await served.connect()
+        await redis(f"SELECT {database}", "SET {t}a {t}value", "HSET {t}hash field 1")
+        counts.hits = counts.misses = 0
+        await redis(*commands)
+        assert (counts.hits, counts.misses) == (hits, misses), database
+
+
 SET_NEW = "return redis.call('set', '{t}new', 1)"
 
 

@@ -11,10 +11,10 @@ sees all its keys (`zephyr.replication.group_reads`). `zephyr.redis.groups` runs
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Final
 
-from msgspec import DecodeError
+from msgspec import DecodeError, Raw
 from msgspec.msgpack import Decoder, encode
 
 from zephyr.store.entry import UnpackedEntry
@@ -29,6 +29,8 @@ _LONG_MAP: Final = 0xDE
 _EXTENSION: Final = type_extension(ValueType.GROUP)
 _TYPES: Final = {value_type.value: value_type for value_type in ValueType}
 _decode: Final[Callable[[memoryview], dict[bytes, bytes]]] = Decoder(dict[bytes, bytes]).decode
+_decode_names: Final[Callable[[memoryview], dict[bytes, Raw]]] = Decoder(dict[bytes, Raw]).decode
+"""Copies no cell."""
 
 
 def group_cells(group: UnpackedEntry) -> dict[bytes, bytes]:
@@ -52,6 +54,15 @@ def live_cells(record: bytes, now_unix_ms: int) -> dict[bytes, bytes]:
         return {}
     alive = (now_unix_ms + 1).to_bytes(EXPIRY_BYTES, "big")
     return {name: cell for name, cell in cells.items() if cell >= alive and len(cell) > EXPIRY_BYTES}
+
+
+def count_present(record: bytes, names: Sequence[bytes]) -> int:
+    """Return how many of these keys a reader finds in the record of a group."""
+    try:
+        cells = _decode_names(memoryview(record)[record_value_at(record) + EXPIRY_BYTES :])
+    except DecodeError:
+        return 0
+    return sum(name in cells for name in names)
 
 
 def quick_count(record: bytes, now_unix_ms: int) -> int | None:

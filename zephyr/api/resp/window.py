@@ -324,9 +324,11 @@ class SlidingWindow:
                 request = UpdateRequest(request.key, "commands", commands=commands)
             elif request.protocol:
                 seed = max([item.request.seed for item in [block, *sharing] if type(item.request) is ReadRequest])
-                request = ReadRequest(
+                shared = ReadRequest(
                     request.key, None, None, None, seed, [item.argv for item in [block, *sharing]], request.protocol
                 )
+                shared.names = request.names  # `_share` counts those of the others.
+                request = shared
         now = block.started = self._commands.now()
         outcome = self._submit(block, request, now)
         if outcome is not None:
@@ -408,9 +410,9 @@ class SlidingWindow:
         if type(replies) is list:
             first.outcome = Outcome(replies=replies[:1])
         for index, block in enumerate(others):
-            if type(first.request) is ReadRequest and isinstance(outcome, Outcome):
+            if type(block.request) is ReadRequest and isinstance(outcome, Outcome):
                 is_kept = self._caller.room.size_bytes < REPLIES_BYTES_USUAL
-                if not is_kept or not self._commands.share_read(self._caller, outcome):
+                if not is_kept or not self._commands.share_read(self._caller, block.request, outcome):
                     self.order.lines[first.request.key][:0] = others[index:]  # They read again.
                     return
             block.outcome = Outcome(replies=replies[index + 1 : index + 2]) if type(replies) is list else outcome

@@ -39,7 +39,7 @@ from zephyr.redis.arguments import is_integer
 from zephyr.redis.group_advice import advice_of
 from zephyr.redis.objects import OBJECTS
 from zephyr.redis.replies import NULL_ARRAY, OK, CommandError, Error, Publishing, TooLargeError, reply_bytes
-from zephyr.redis.requests import watch_condition
+from zephyr.redis.requests import naming, watch_condition
 from zephyr.resources.slices import Work
 
 COMMAND_BYTES: Final = 400
@@ -106,7 +106,8 @@ async def watch(session: RedisSession, name: bytes, *other_names: bytes) -> obje
     watched = session.multi.watch
     if watched is None:
         session.multi.set_watch(WatchedKey(key, None))
-        outcome = succeeded(await session.commands.outcome(session.caller, ReadRequest(key)))
+        request = naming(ReadRequest(key), [[b"watch", name]])
+        outcome = succeeded(await session.commands.outcome(session.caller, request))
         watched = WatchedKey(key, watch_condition(outcome.record), group=group_name(name))
     if watched.key != key or any(session.key(other) != key for other in other_names):
         group = watched.group if has_one_tag([watched.group, name, *other_names]) else b""
