@@ -7,6 +7,7 @@ import pytest
 
 from tests.support.contexts import pin_cluster_version
 from tests.support.resp.wire import serving
+from tests.support.waiting import until
 from zephyr.api.resp.run.fan_out import KEYS_AT_ONCE_MAX
 from zephyr.api.resp.run.parts import PART_COMMANDS_USUAL
 from zephyr.api.resp.run.results import KeyShare, PendingReply
@@ -222,6 +223,17 @@ async def test_hits_and_misses_count_by_the_named_key_as_in_an_ordinary_database
         counts.hits = counts.misses = 0
         await redis(*commands)
         assert (counts.hits, counts.misses) == (hits, misses), database
+
+
+async def test_reads_that_share_a_request_each_count_their_own_key(served, redis):
+    await redis("HSET {t}hash field 1")
+    served.holding.add(GROUP)
+    redis.send("HLEN {t}hash", "HLEN {t}absent", "HLEN {t}hash", "GET {t}absent")
+    await until(served.held)
+    served.release()
+    assert await redis.read(4) == [1, 0, 1, NULL]
+    counts = served.api.commands.counts
+    assert (counts.hits, counts.misses, served.asked.count(GROUP)) == (2, 2, 3)
 
 
 SET_NEW = "return redis.call('set', '{t}new', 1)"

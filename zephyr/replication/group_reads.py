@@ -2,14 +2,20 @@
 
 The keys of a group expire inside their record, so no replica leaves a ghost for them. If a coordinator skipped them by
 its own clock, the next read could find them again at a node whose clock is behind. A read that finds an expired key
-therefore forgets the record, and waits for a *purge*:
+therefore forgets the record, and begins a *purge*:
 
 1. An update drops what has expired at the owner. Its reply is brief, so it needs no reservation of memory.
-2. A second read fetches the record, with the version that belongs to it. That is the outcome for all who have waited.
+2. A second read fetches the record, with the version that belongs to it.
 
-A purge serves only reads that began before it. Whatever its record holds was thus alive after they began, and they do
-not look for expired keys again: in a busy group, that would never end. A coordinator runs one purge of a group at a
-time, and the reads that come meanwhile share the next.
+No other read of this coordinator asks for the group meanwhile. The purge's write would come between its replies, and
+each such read would hold a copy of the group while it repaired an owner.
+
+    a read that began    is           and when the purge has ended, it
+    before the purge     `served`     has the purge's outcome
+    during the purge     `deferred`   starts
+
+Whatever the purge's record holds was alive after the served reads began. So they do not look for expired keys again,
+which in a busy group would never end.
 """
 
 from __future__ import annotations
@@ -32,71 +38,93 @@ _NOT_DROPPED: Final = "a key of the group has expired, and the owners could not 
 class GroupRead(QuorumRead):
     """A quorum read of a group. It is `idle` while it waits for a purge."""
 
-    def __init__(self, purger: GroupPurger, request: ReadRequest, slot: int, deadline_s: float) -> None:
-        super().__init__(purger.context, request, slot, deadline_s)
-        self._purger = purger
+    def __init__(self, readers: GroupReaders, request: ReadRequest, slot: int, deadline_s: float) -> None:
+        super().__init__(readers.context, request, slot, deadline_s)
+        self._readers = readers
 
     def end(self, outcome: Outcome, now: Instant) -> None:
-        """Wait for a purge instead, if the record has an expired key."""
+        """Ask for a purge instead, if the record has an expired key."""
         record = outcome.record
         if record is None or not has_expired_keys(unpack_entry(record), self.context.clock.now_unix_ms(now.unix_ms)):
-            QuorumJob.end(self, outcome, now)
-            return
+            self.finish(outcome, now)
+        else:
+            self._readers.purge_for(self, now)
+
+    def finish(self, outcome: Outcome, now: Instant) -> None:
+        """End, whatever the record holds."""
+        self._readers.remove(self)
+        QuorumJob.end(self, outcome, now)
+
+    def await_purge(self) -> None:
+        """Hold nothing of the group, and wait until the deadline."""
         self.stop_waiting()
         self.forget_replies()
         self.state = "idle"
         self.waits().fallback = refused(f"{_NOT_DROPPED} in time")
         self.wake_at(self.deadline_s)
-        self._purger.add(self, now)
-
-    def end_purged(self, outcome: Outcome, now: Instant) -> None:
-        """End with the outcome of a purge, even if further keys have expired since."""
-        QuorumJob.end(self, outcome, now)
-
-    def retire(self, now: Instant) -> None:
-        """Stop waiting for a purge."""
-        self._purger.remove(self)
-        QuorumJob.retire(self, now)
 
 
-class _Readers:
-    """The reads that wait for the purges of one group. They are in the table of requests, which limits their number."""
+class _Reads:
+    """The reads of one group that have no outcome. They are in the table of requests, which limits their number."""
 
     def __init__(self) -> None:
+        self.is_purging = False
         self.served: dict[GroupRead, None] = {}
-        """Those that began before the running purge."""
-        self.later: dict[GroupRead, None] = {}
+        self.others: dict[GroupRead, None] = {}
+        """The reads that run by themselves, or are deferred."""
 
 
-class GroupPurger:
-    """Runs the purges of this coordinator, and hands their outcomes to the reads that wait."""
+class GroupReaders:
+    """Starts the reads of groups at this coordinator, and runs one purge of each group at a time."""
 
     def __init__(self, context: JobContext, updates: UpdateDispatcher) -> None:
         self.context = context
         self._updates = updates
-        self._readers: dict[Key, _Readers] = {}
-        """Has a group for as long as a purge of it runs."""
+        self._reads: dict[Key, _Reads] = {}
 
-    def add(self, read: GroupRead, now: Instant) -> None:
-        """Let a read wait for the next purge of its group that begins."""
-        key = read.request.key
-        is_running = key in self._readers
-        self._readers.setdefault(key, _Readers()).later[read] = None
-        if not is_running:
-            self._begin(key, read.slot, now)
+    def check_invariants(self) -> None:
+        """Assert what must hold between any two calls. Tests and the simulator call this."""
+        for reads in self._reads.values():
+            assert reads.is_purging or (reads.others and not reads.served), "a group without reads was left behind"
+            for read in [*reads.served, *reads.others]:
+                assert read.outcome is None, "a read that has ended is held"
+                assert reads.is_purging or read.state != "idle", "a read waits for a purge that has ended"
+
+    def start(self, request: ReadRequest, slot: int, deadline_s: float, now: Instant) -> GroupRead:
+        """Start or defer a read. Afterwards, it has an outcome or an id."""
+        read, reads = GroupRead(self, request, slot, deadline_s), self._reads.get(request.key)
+        if reads is None:
+            reads = self._reads[request.key] = _Reads()
+        reads.others[read] = None
+        if reads.is_purging and read.admit(self.context.placements.of(slot)) is None:
+            read.await_purge()
+        else:
+            read.start(now)
+        return read
 
     def remove(self, read: GroupRead) -> None:
-        """Forget a read that has ended."""
-        readers = self._readers.get(read.request.key)
-        if readers is not None:
-            readers.served.pop(read, None)
-            readers.later.pop(read, None)
+        """Forget a read that ends."""
+        reads = self._reads[read.request.key]
+        reads.served.pop(read, None)
+        reads.others.pop(read, None)
+        if not (reads.is_purging or reads.others):
+            del self._reads[read.request.key]
 
-    def _begin(self, key: Key, slot: int, now: Instant) -> None:
-        readers = self._readers[key]
-        readers.served, readers.later = readers.later, {}
+    def purge_for(self, read: GroupRead, now: Instant) -> None:
+        """Begin a purge, because a read has found an expired key. If one is running, defer that read."""
+        key = read.request.key
+        reads = self._reads[key]
+        read.await_purge()
+        if reads.is_purging:
+            return
+        reads.is_purging = True
+        for other in list(reads.others):
+            if other.state != "ring":  # A new ring may be about to start that one.
+                other.await_purge()
+                del reads.others[other]
+                reads.served[other] = None
         request = UpdateRequest(key, "commands", commands=[[_PURGING_COMMAND, key_name(key)]])
-        update = self._updates.job(request, slot, max(read.deadline_s for read in readers.served))
+        update = self._updates.job(request, read.slot, max(served.deadline_s for served in reads.served))
         update.done = self._on_updated
         update.start(now)
 
@@ -106,7 +134,7 @@ class GroupPurger:
             request = ReadRequest(key, self._quorum_after_write(slot))
             QuorumRead(self.context, request, slot, update.deadline_s, self._on_read).start(now)
         else:
-            self._finish(key, slot, refused(f"{_NOT_DROPPED}: {outcome.detail or 'the group is malformed'}"), now)
+            self._end_purge(key, refused(f"{_NOT_DROPPED}: {outcome.detail or 'the group is malformed'}"), now)
 
     def _quorum_after_write(self, slot: int) -> str | None:
         """Return the quorum of a read that meets the last write, even if the cluster's quorums do not overlap."""
@@ -116,13 +144,15 @@ class GroupPurger:
         return str(need) if need > placement.default_read_need else None
 
     def _on_read(self, read: QuorumRead, found: Outcome, now: Instant) -> None:
-        self._finish(read.request.key, read.slot, found, now)
+        self._end_purge(read.request.key, found, now)
 
-    def _finish(self, key: Key, slot: int, outcome: Outcome, now: Instant) -> None:
-        readers = self._readers[key]
-        for read in list(readers.served):
-            read.end_purged(outcome, now)
-        if readers.later:
-            self._begin(key, slot, now)
-        else:
-            del self._readers[key]
+    def _end_purge(self, key: Key, outcome: Outcome, now: Instant) -> None:
+        reads = self._reads[key]
+        for served in list(reads.served):
+            served.finish(outcome, now)
+        reads.is_purging = False
+        if not reads.others:
+            del self._reads[key]
+        for deferred in list(reads.others):
+            if deferred.state == "idle" and deferred in reads.others:  # One of them may begin the next purge.
+                deferred.start(now)

@@ -40,7 +40,9 @@ from zephyr.protocol.operations import (
 from zephyr.protocol.peer import Status
 from zephyr.redis.blocks import BRIEF_REPLY_BYTES_MAX
 from zephyr.redis.requests import replies_for, request_for
+from zephyr.replication import jobs
 from zephyr.replication.coordinator import NOT_FOR_GROUPS
+from zephyr.replication.group_reads import GroupRead
 from zephyr.replication.jobs import CLUSTER_VERSION_FELL
 from zephyr.replication.repair.pairs import PairSource
 from zephyr.ring.slots import key_slot
@@ -229,15 +231,24 @@ def test_a_key_is_gone_in_the_millisecond_of_its_expiry():
     assert without_expired(group, ends_ms + 1) is None
 
 
-def test_many_readers_share_two_updates_whose_replies_have_no_value():
+def test_many_readers_share_one_update_whose_reply_has_no_value():
     cluster = start_cluster(3, kind=Forwards)
     run(cluster, "n1", "set *kept " + "x" * 10_000, "set *lease 1 px 100")
     cluster.wait(0.2)
     cluster.forwarded.clear()
     tickets = [cluster.submit(owners(cluster)[1], ReadRequest(GROUP)) for _ in range(50)]
     assert [b"lease" in cluster.finish(ticket).record for ticket in tickets] == [False] * 50
-    assert 0 < len(cluster.forwarded) <= 2
+    assert len(cluster.forwarded) == 1
     assert max(cluster.forwarded) < BRIEF_REPLY_BYTES_MAX
+
+
+def test_a_purge_also_serves_the_reads_that_are_still_asking():
+    """Otherwise its write overtakes them, and each holds a copy of the group while it repairs an owner."""
+    cluster = with_an_expired_key(4)
+    [reader] = {*cluster.nodes} - {*owners(cluster)}
+    tickets = [cluster.submit(reader, ReadRequest(GROUP)) for _ in range(20)]
+    records = [cluster.finish(ticket).record for ticket in tickets]
+    assert (len({*map(id, records)}), b"lease" in records[0]) == (1, False)
 
 
 def test_the_version_of_a_read_belongs_to_its_value():
@@ -251,7 +262,7 @@ def test_the_version_of_a_read_belongs_to_its_value():
     assert [record] * 3 == stored(cluster)
 
 
-def test_a_reader_does_not_rely_on_an_update_that_began_before_it():
+def test_a_read_that_begins_during_a_purge_waits_for_it_and_then_reads_by_itself():
     cluster = start_cluster(3, kind=Forwards)
     reader = owners(cluster)[1]
     at_ms = cluster.instant().unix_ms + 200
@@ -261,11 +272,22 @@ def test_a_reader_does_not_rely_on_an_update_that_began_before_it():
     early = cluster.submit(reader, ReadRequest(GROUP))
     cluster.wait(0.02)
     late = cluster.submit(reader, ReadRequest(GROUP))
+    running = cluster.node(reader).coordinator.requests.running.values()
+    assert [job.state for job in running if type(job) is GroupRead] == ["idle"] * 2
     cluster.wait(0.01)
     assert (b"first" in stored(cluster)[0], b"second" in stored(cluster)[0]) == (False, True)
     cluster.let_go()
     assert cluster.finish(early).failure is None
     assert b"second" not in cluster.finish(late).record
+    cluster.node(reader).coordinator.check_invariants()
+
+
+def test_reads_that_wait_for_a_purge_count_towards_the_limit_of_requests(monkeypatch):
+    cluster = with_an_expired_key()
+    cluster.split("n1")
+    monkeypatch.setattr(jobs, "REQUESTS_MAX", 10)
+    tickets = [cluster.submit("n1", ReadRequest(GROUP, "1")) for _ in range(11)]
+    assert (cluster.has_ended(tickets[1]), cluster.finish(tickets[-1]).failure) == (False, Failure.OVERLOADED)
 
 
 def test_a_reader_that_waits_for_a_shared_update_keeps_its_own_deadline():
