@@ -7,6 +7,7 @@ import json
 import os
 import re
 import resource
+import signal
 import subprocess
 import sys
 import time
@@ -71,6 +72,21 @@ class Node:
         if self._container:
             _docker("rm", "--force", "--volumes", self._container)
         self.process.kill()
+
+    @contextlib.contextmanager
+    def hanging(self) -> Iterator[None]:
+        """Stop the process within this block. Its sockets stay open."""
+        self._signal(signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            self._signal(signal.SIGCONT)
+
+    def _signal(self, number: signal.Signals) -> None:
+        if self._container:
+            _docker("kill", "--signal", number.name, self._container)
+        else:
+            self.process.signal(number)
 
     @property
     def _pid(self) -> int:

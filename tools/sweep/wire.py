@@ -59,9 +59,13 @@ class Wire:
 
     def pipeline(self, commands: Sequence[Words]) -> list[Any]:
         """Send all commands, and then read one reply for each."""
+        self.send(commands)
+        return [self.next_reply() for _ in commands]
+
+    def send(self, commands: Sequence[Words]) -> None:
+        """Send commands, and leave their replies to `next_reply`."""
         with contextlib.suppress(OSError):  # The replies show it.
             self._socket.sendall(encode_pipeline(commands))
-        return [self._next() for _ in commands]
 
     def first_error(self, data: bytes) -> str:
         """Send packed commands, and skim their replies without keeping them. Return the first error, if any."""
@@ -81,10 +85,11 @@ class Wire:
         """End any subscription or transaction, and return the unread replies. The last is an error if that fails."""
         replies = self.pipeline([[b"RESET"], [b"ECHO", _END]])
         while replies[-1] not in (_END, CLOSED, SILENT):
-            replies.append(self._next())
+            replies.append(self.next_reply())
         return replies[:-2] if replies[-1] == _END else replies
 
-    def _next(self) -> Any:
+    def next_reply(self) -> Any:
+        """Return the next reply, or `SILENT` or `CLOSED`."""
         try:
             reply = read_reply(self._file, _REPLY_TYPES)
             while type(reply) is str and reply[:1].isdigit():  # A line for a monitor.

@@ -14,6 +14,7 @@ from tools.sweep.nodes import PATIENT, Nodes
 from tools.sweep.runner import Runner
 from tools.sweep.selection import ROUNDS, large_cases, selected
 from tools.sweep.small import small_cases
+from tools.sweep.troubles import TROUBLES, trouble_problems
 from zephyr.installation import IS_COMPILED
 
 SEED = int(os.environ.get("ZEPHYRCACHE_SWEEP_SEED", "0"))
@@ -83,3 +84,12 @@ def test_the_sweep_notices_an_exit_and_a_member_that_is_declared_dead(nodes):
 @pytest.mark.skipif(not IS_COMPILED, reason="the formula is checked for the compiled build: use COMPILED=1")
 def test_full_nodes_stay_within_the_formula_under_a_crowd_and_reads_evict_nothing():
     assert crowd_problems(192, "^hmget|^mget: 16", "", print, PATIENT) == []
+
+
+@pytest.mark.nightly
+@pytest.mark.skipif(not IS_COMPILED, reason="the formula is checked for the compiled build: use COMPILED=1")
+@pytest.mark.parametrize(
+    "trouble", [trouble for trouble in TROUBLES if trouble.memory_mib == 64], ids=lambda row: row.name
+)
+def test_small_nodes_stay_within_the_formula_and_keep_their_data(trouble):
+    assert trouble_problems(trouble, "", print) == []
