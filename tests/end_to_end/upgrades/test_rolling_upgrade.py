@@ -112,6 +112,24 @@ async def test_no_key_is_lost_or_revived_by_upgrade_rollback_kills_and_finish(
     assert len(traffic.failed) < traffic.done / 20, traffic.failed[:10]
 
 
+@pytest.mark.nightly
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("etcd", [True, False], ids=["etcd", "no-etcd"])
+async def test_a_kill_and_a_pause_in_the_upgrade_from_release_0_9_lose_no_key(start_cluster, etcd):
+    cluster = await start_cluster(3, "--evict-after", "1s", etcd=etcd, program=old_program(9), redis=True)
+    first, second, third = cluster.nodes
+    async with Upgrade(cluster, keys=1000) as upgrade:
+        await upgrade.roll(NEW, first)
+        await upgrade.kill(second)
+        await upgrade.start(second, NEW)
+        for node in (first, third):  # One of each release.
+            await upgrade.pause(node)
+        await upgrade.roll(NEW, third)
+        await upgrade.finish()
+        await upgrade.pause(second)
+        assert (await cluster.json(first, "/cluster/health"))["data_loss"]["reports"] == []
+
+
 async def ask_across_releases(old_node, new_node, *words):
     """Run a command of each release against a node of the other. Return the exit codes, and the two outputs."""
     old_command = [*old_node.program, *words, "--url", f"http://{new_node.http}"]

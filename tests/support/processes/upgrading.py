@@ -12,6 +12,7 @@ import contextlib
 import json
 import random
 import re
+import signal
 import time
 from collections import Counter
 
@@ -316,6 +317,26 @@ class Upgrade:
         self.traffic.nodes.remove(node)
         await self.cluster.wait_rings(sorted(other.id for other in self.traffic.nodes), WAIT_MAX_S)
         await self.traffic.make_progress()
+
+    async def pause(self, node):
+        """Freeze a node until the others have removed it from the ring, and wait until it is back."""
+        self.traffic.nodes.remove(node)
+        await self.traffic.make_progress()
+        node.signal(signal.SIGSTOP)
+        try:
+            for other in self.traffic.nodes:
+
+                async def has_removed_it(other=other):
+                    ring = (await self.cluster.json(other, "/debug/views"))["ring"]
+                    return node.id not in ring["owners"] and ring["step"] == "settled"
+
+                await until(has_removed_it)
+            await self.check(self.traffic.nodes[0])
+        finally:
+            node.signal(signal.SIGCONT)
+        await self.wait_healthy()
+        self.traffic.nodes.append(node)
+        await self.check(node)
 
     async def start(self, node, program):
         """Start a node with the current `cluster.arguments`."""
