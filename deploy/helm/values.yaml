@@ -52,7 +52,7 @@ redis:
   enabled: true
   # An upgrade keeps the next two as they are installed, unless you set them.
   cluster: null  # Opens port 7379 for cluster clients. In a new installation: true.
-  standalone: null  # Keeps 6379 from describing the cluster, which rueidis takes for one. In a new installation: false.
+  standalone: null  # Without it, valkey-go and rueidis take 6379 for a cluster, and scans miss keys. In a new installation: false.
   sentinel: false  # Opens port 26379 for Sentinel clients.
   sentinelNames: []  # Their service names. Default: mymaster and the cluster's name.
 
