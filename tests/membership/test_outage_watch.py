@@ -188,12 +188,24 @@ def test_no_value_from_a_cut_of_half_the_ring_is_in_doubt(heals):
     assert node.see(REMOVED) == Outage(at(20.5) - DRIFT, at(20.5) - DRIFT, FIRST, is_pause=False, has_lost_place=True)
 
 
-@pytest.mark.parametrize(("seconds", "since_s"), [(1, 17), (30, 20)])
-def test_the_silence_of_one_member_does_not_hide_clocks_that_stood_still(seconds, since_s):
+@pytest.mark.parametrize("has_stayed", [True, False])
+def test_the_silence_of_one_member_hides_no_stopped_clocks_and_is_a_cut_only_if_that_member_has_stayed(has_stayed):
     node = Watched()
     node.lose("b")
-    node.run(seconds)
-    assert node.see(REMOVED) == Outage(at(since_s) - DRIFT, at(21 + seconds) + DRIFT, FIRST, False, has_lost_place=True)
+    node.run(30)
+    outage = node.see(ring(6, WITHOUT_ME | {"b": 1 if has_stayed else 5}))
+    assert outage == Outage(at(20) - DRIFT, at(51) + DRIFT, FIRST, is_pause=not has_stayed, has_lost_place=True)
+
+
+@pytest.mark.parametrize("silent", [("b",), ("b", "c", "d")])
+def test_a_silence_of_up_to_half_a_lease_time_explains_no_removal(silent):
+    for seconds, is_pause in ((2, True), (3, False)):
+        node = Watched()
+        node.lose(*silent)
+        node.run(seconds)
+        outage = node.see(REMOVED)
+        assert outage.is_pause == is_pause
+        assert not is_pause or outage[:2] == (at(18) - DRIFT, at(23) + DRIFT)
 
 
 def test_nor_does_a_cut_that_is_over():
@@ -202,6 +214,7 @@ def test_nor_does_a_cut_that_is_over():
     node.silent = {}
     node.run(LEASE_S + 1)
     node.lose("b")
+    node.run(LEASE_S)
     assert node.see(REMOVED).doubted_unix_ms == node.now.unix_ms + DRIFT
 
 

@@ -32,6 +32,16 @@ READINGS_MAX: Final = 128
 READINGS_PER_LEASE: Final = 5
 
 
+class _Silence:
+    """What this node has seen of the other members since it noticed the last outage."""
+
+    def __init__(self, now: Instant) -> None:
+        self.noticed_s = now.monotonic_s
+        self.members: set[NodeId] = set()
+        self.was_half = False
+        """Whether half of the ring or more was silent at some time."""
+
+
 class OutageWatch:
     """Follows this node's pauses and suspicions, and says when its values must be checked."""
 
@@ -47,8 +57,7 @@ class OutageWatch:
         """When the last outage ceases to count; inf while a member is not heard."""
         self._is_cut_off = False
         """Whether half of the ring or more is silent."""
-        self._was_cut_off = False
-        """Whether that was so at any time of the last outage."""
+        self._silence = _Silence(now)
 
     def read_clocks(self, now: Instant) -> None:
         """Keep a reading of the clocks, if one is due."""
@@ -81,15 +90,19 @@ class OutageWatch:
         last = self._last if now.monotonic_s < self._ends_s else None
         unnoticed = None if record is None else self._unnoticed(view, record, now)
         if record is None or unnoticed is not None or (last is not None and not last.has_stayed(self._own_id, record)):
-            self._last, outage = None, self._extended(last, unnoticed)
+            self._last, outage = None, last or unnoticed
+            if last is not None and unnoticed is not None and record is not None:
+                outage = self._extended(last, unnoticed, record, now)
             return None if outage is None else outage._replace(has_lost_place=True)
         members = [row for row in view.members if row.in_ring]
         silent = [row for row in members if row.gossip != "alive"]
-        self._was_cut_off = self._was_cut_off and last is not None
+        if last is None:
+            self._silence = _Silence(now)
         if last is None or not (last.is_pause or self._is_cut_off):
             last = self._cut([row.member.id for row in silent if row.gossip != "left"], record) or last
         self._last, self._is_cut_off = last, 2 * len(silent) >= len(members)
-        self._was_cut_off = self._was_cut_off or self._is_cut_off
+        self._silence.members.update(row.member.id for row in silent)
+        self._silence.was_half |= self._is_cut_off
         self._ends_s = inf if silent else min(self._ends_s, now.monotonic_s + self._lasts_s)
         return None
 
@@ -107,15 +120,20 @@ class OutageWatch:
         is_drained = placed.is_handing_over(own_id) and own_id in record.admin_commands.drained
         return None if is_leaving or is_drained else outage
 
-    def _extended(self, last: Outage | None, unnoticed: Outage | None) -> Outage | None:
-        """Return one outage for both. The clocks may have stood still after the one that this node has noticed."""
-        if last is None or unnoticed is None:
-            return last or unnoticed
+    def _extended(self, last: Outage, unnoticed: Outage, record: RingRecord, now: Instant) -> Outage:
+        """Return one outage for both, because the clocks may have stood still beside the one that was noticed.
+
+        A silence counts as a cut only if it can have cost the place: it was long, and was not just the end of a few
+        members. If half of the ring was silent, what this node has written meanwhile may be at no other owner.
+        """
+        silence, both = self._silence, last.joined(unnoticed)
         if last.is_pause:
-            return last.joined(unnoticed)
-        if self._was_cut_off:  # What it has written during the cut may be at no other owner.
+            return both
+        is_long = now.monotonic_s - silence.noticed_s > self._lasts_s / 2
+        if is_long and silence.was_half:
             return last
-        return last.joined(unnoticed)._replace(since_unix_ms=min(last.since_unix_ms, unnoticed.since_unix_ms))
+        is_cut = is_long and any(last.has_stayed(node_id, record) for node_id in silence.members)
+        return both._replace(since_unix_ms=min(last.since_unix_ms, unnoticed.since_unix_ms), is_pause=not is_cut)
 
     def _cut(self, suspects: list[NodeId], record: RingRecord) -> Outage | None:
         """Return the outage that began when this node last heard one of the members that it suspects."""

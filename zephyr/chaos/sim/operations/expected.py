@@ -15,9 +15,7 @@ EXPECTED_FAILURES: Final[dict[str, str]] = {
     # from its empty store, marked as unconfirmed. The keys come back later, so no report names their slots.
     "3-one-copy term:n2 term:n3@stopping pause:n1@copy kill:n1 etcd-stop start:n3 etcd-start@loading": "silent",
     # Without etcd, nodes that start empty join the old ring of a member that has slept through its removal.
-    "4-no-etcd kill:n2 add@switch pause:n3@switch drain:n1 term:n1 term:n4 kill:n4@copy": "silent",
     "3-no-etcd kill:n1 pause:n2@copy start:n1 drain:n3@fetching add stop@copy+ kill:n3": "lost",
-    "4-no-etcd kill:n4 pause:n3@switch add@switch term:n5@copy drain:n2 kill:n1@copy stop": "silent",
     # Without etcd, two members resume a ring from before their removal, while the member that removed them is paused.
     "3-no-etcd term:n2 kill:n3 pause:n1@switch start:n2 add@loading term-all@loading start-all": "revived",
     # Without etcd, two owners that are back from a full stop do not serve until most of the ring is.
