@@ -208,6 +208,13 @@ def test_a_silence_of_up_to_half_a_lease_time_explains_no_removal(silent):
         assert not is_pause or outage[:2] == (at(18) - DRIFT, at(23) + DRIFT)
 
 
+def test_nor_does_the_death_of_half_the_ring():
+    node = Watched()
+    node.lose("b", "c")
+    node.run(LEASE_S)
+    assert node.see(ring(9, {"d": 1})) == Outage(at(20) - DRIFT, at(26) + DRIFT, FIRST, True, has_lost_place=True)
+
+
 def test_nor_does_a_cut_that_is_over():
     node = Watched()
     node.lose("b", "c")

@@ -123,16 +123,16 @@ class OutageWatch:
     def _extended(self, last: Outage, unnoticed: Outage, record: RingRecord, now: Instant) -> Outage:
         """Return one outage for both, because the clocks may have stood still beside the one that was noticed.
 
-        A silence counts as a cut only if it can have cost the place: it was long, and was not just the end of a few
-        members. If half of the ring was silent, what this node has written meanwhile may be at no other owner.
+        A silence counts as a cut only if it can have cost the place: it was long, and a silent member is still in
+        the ring. If half of the ring was silent, what this node has written meanwhile may be at no other owner.
         """
         silence, both = self._silence, last.joined(unnoticed)
         if last.is_pause:
             return both
         is_long = now.monotonic_s - silence.noticed_s > self._lasts_s / 2
-        if is_long and silence.was_half:
-            return last
         is_cut = is_long and any(last.has_stayed(node_id, record) for node_id in silence.members)
+        if is_cut and silence.was_half:
+            return last
         return both._replace(since_unix_ms=min(last.since_unix_ms, unnoticed.since_unix_ms), is_pause=not is_cut)
 
     def _cut(self, suspects: list[NodeId], record: RingRecord) -> Outage | None:
