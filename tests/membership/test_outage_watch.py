@@ -215,6 +215,14 @@ def test_nor_does_the_death_of_half_the_ring():
     assert node.see(ring(9, {"d": 1})) == Outage(at(20) - DRIFT, at(26) + DRIFT, FIRST, True, has_lost_place=True)
 
 
+def test_the_silence_of_members_that_were_removed_first_does_not_date_the_outage():
+    node, healed = Watched(), ring(6, {"me": 1, "d": 1})
+    node.lose("b", "c")
+    node.run(30)
+    assert node.see(healed) is None
+    assert node.see(ring(9, {"d": 1})) == Outage(at(46) - DRIFT, at(51) + DRIFT, healed, True, has_lost_place=True)
+
+
 def test_nor_does_a_cut_that_is_over():
     node = Watched()
     node.lose("b", "c")

@@ -129,6 +129,8 @@ class OutageWatch:
         silence, both = self._silence, last.joined(unnoticed)
         if last.is_pause:
             return both
+        if not any(last.has_stayed(node_id, unnoticed.record) for node_id in silence.members):
+            return unnoticed  # This node still had its place when they lost theirs.
         is_long = now.monotonic_s - silence.noticed_s > self._lasts_s / 2
         is_cut = is_long and any(last.has_stayed(node_id, record) for node_id in silence.members)
         if is_cut and silence.was_half:
