@@ -37,6 +37,13 @@ def test_an_owner_by_either_ring_of_a_change_counts():
     assert witnesses.among(["old", "new"], SLOT) == ["old", "new"]
 
 
+def test_only_the_earlier_owners_must_have_answered():
+    witnesses = witnesses_of()
+    witnesses.take("old", b"", has_stayed=True)
+    assert witnesses.has_heard_earlier(["old", "new"], SLOT)
+    assert not witnesses.has_heard_earlier(["old", "older"], SLOT)
+
+
 def test_heirs_testify_only_where_no_earlier_owner_is_left():
     witnesses = witnesses_of()
     for node_id, has_stayed in (("old", True), ("older", False), ("new", True)):

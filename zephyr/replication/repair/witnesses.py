@@ -74,5 +74,9 @@ class Witnesses:
             return list(owners)
         return [item for item in earlier if has_slot(self._forgotten[item], slot)]
 
+    def has_heard_earlier(self, owners: Collection[NodeId], slot: int) -> bool:
+        """Return whether all of a slot's other owners have answered that owned it before the outage too."""
+        return all(item in self.heard or not self._has_owned(item, slot) for item in owners)
+
     def _has_owned(self, node_id: NodeId, slot: int) -> bool:
         return any(node_id in ring.owners(slot) for ring in self._rings)
