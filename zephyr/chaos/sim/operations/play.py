@@ -243,6 +243,8 @@ class Play:
                 world.freeze(step.node_id, SUSPENSIONS.get(step.action))
 
     def _resume(self) -> None:
+        while any(map(self.watch.is_unaware, self.world.paused)):
+            self._wait(LOOK_S)
         if self.world.paused:
             self._exits.resumed_s = self.world.now_s
         self.world.thaw()

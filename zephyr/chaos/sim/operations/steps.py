@@ -4,7 +4,9 @@ A sequence is the name of a cluster and its steps, as in `4 kill:n4 term-all@cop
 Without a moment, the cluster settles first. With `+`, the phase lasts until the nodes that stop have exited.
 
 Two actions are faults of one node. After `cut-etcd`, it does not reach etcd until `etcd-start`. After `pause`, it does
-not run until `resume`, and `term-all` passes it over, as on a machine that the operator cannot reach.
+not run until `resume`, and `term-all` passes it over, as on a machine that the operator cannot reach. Once the
+others were made to forget what it has missed, its pause lasts until it is long enough to be noticed. A node that
+notices none is a running owner, for which the manual promises nothing after a forgotten deletion.
 
 `suspend` is a pause in which the machine's clocks stand still. Its wall clock is corrected at the `resume` or, after
 `suspend-late`, a second later.
@@ -130,6 +132,7 @@ NAMED: Final = {
     "two-stops-without-etcd": "3 etcd-stop term:n2 term:n3@stopping",
     "pause-of-one-in-four": "4 pause:n4 resume",
     "pause-that-keeps-its-place": "4 etcd-stop pause:n3 resume",
+    "join-during-a-pause": "3-no-folder drain:n1 pause:n1@copy add@copy",
     "drains-during-a-pause": "4 pause:n1 drain:n2 drain:n3",
     "rolling-restart": "3-no-folder term:n1 start:n1 term:n2 start:n2 term:n3 start:n3",
     "rolling-restart-during-a-pause": "3-no-folder pause:n1 nothing term:n2 start:n2 term:n3 start:n3",
