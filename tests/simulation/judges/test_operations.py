@@ -60,7 +60,8 @@ def test_a_stranger_that_founds_a_cluster_excuses_only_the_writes_before_the_rin
 
 
 @pytest.mark.nightly
-def test_a_cluster_that_is_founded_when_nothing_is_left_of_the_last_one_need_not_report():
+def test_a_cluster_that_is_founded_when_nothing_is_left_of_the_last_one_need_not_report(monkeypatch):
+    monkeypatch.setattr(World, "_keep_ring", lambda *_: None)
     result = played("3-no-etcd kill:n1 kill:n2 kill:n3")
     assert (result.failure, result.excuses - {Excuse.UNKNOWN_WRITE}) == ("", {Excuse.OWNERS_KILLED})
 

@@ -3,7 +3,15 @@
 import pytest
 
 from tests.support.simulation.cluster import gossip_seeds
-from tests.support.simulation.restarts import KEY, assert_losses_are_reported, read, saving_cluster, stop_and_save
+from tests.support.simulation.restarts import (
+    KEY,
+    assert_losses_are_reported,
+    forget_deletions,
+    read,
+    saving_cluster,
+    stop_and_save,
+    write,
+)
 from zephyr.chaos.sim.admin import cluster_health
 from zephyr.chaos.sim.machines import MachineSimulation
 from zephyr.protocol.events import EvictionRequested
@@ -65,3 +73,25 @@ def test_after_a_crash_of_all_a_minority_waits_and_says_so(end):
         cluster.order("n1", EvictionRequested("n2"))
     cluster.until(lambda: cluster.node("n1").record.voters == ("n1",), 6 if end == "eviction" else GRACE_S)
     cluster.until(lambda: takes_writes(cluster), 3)
+
+
+def test_a_node_that_resumes_an_outdated_ring_alone_restores_no_sole_copy():
+    cluster = cluster_without_etcd(replicas=1, drain_timeout=4.0, evict_after=60.0)
+    keys = [b"key-%d" % number for number in range(20)]
+    for key in keys:
+        write(cluster, key, b"old")
+    cluster.split("n3")
+    cluster.until(lambda: not any(map(cluster.node("n3").swim.is_live, ("n1", "n2"))))
+    stop_and_save(cluster, "n3")  # Nobody can take its data.
+    cluster.order("n1", EvictionRequested("n3"))
+    cluster.until(lambda: cluster.node("n1").record.voters == ("n1", "n2") and cluster.is_serving(["n1", "n2"]))
+    for key in keys:
+        write(cluster, key, None)
+    for _ in range(4):
+        forget_deletions(cluster)
+    cluster.start("n3")
+    cluster.wait(4)
+    assert cluster.node("n3").record.ids == ("n1", "n2", "n3")
+    cluster.heal()
+    cluster.until(lambda: cluster.node("n1").record.voters == ("n1", "n2", "n3") and cluster.is_serving(cluster.hosts))
+    assert {read(cluster, key) for key in keys} == {None}
