@@ -93,7 +93,7 @@ export const RUNBOOK = {
     ["item", "The node could not remove its file. Delete the file from `--state-dir` yourself, because it is out of date."],
   ],
   "members-awaited": [
-    ["text", "Requests fail, although the running nodes count as ready. They have started, or woken from a long pause, without hearing from the other members, which may have saved their data without telling etcd. Going on alone would make that data worthless, so they wait. Start the nodes that the finding names."],
+    ["text", "Requests fail, although the running nodes count as ready. They have started, or woken from a long pause, without hearing from the other members, which may have saved their data without a record of that stop. Going on alone would make that data worthless, so they wait. This also happens when fewer than half of the nodes return after a crash of all, with or without etcd. Start the nodes that the finding names."],
     ["text", "If those will never return, end the wait. This gives up the data of all absent nodes, not only of the one you name. A node that was paused also drops its own older values, because it may have missed writes:"],
     ["commands", "zephyr evict n5"],
   ],
