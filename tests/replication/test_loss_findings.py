@@ -30,7 +30,7 @@ def takeover(record, *ids):
 # --- the ring -----------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize(("founder", "grade"), [(EPOCH - 1, EMPTY), (EPOCH, COMPLETE), (EPOCH + 1, EMPTY)])
+@pytest.mark.parametrize(("founder", "grade"), [(EPOCH - 1, EMPTY), (int(str(EPOCH)), COMPLETE), (EPOCH + 1, EMPTY)])
 def test_only_the_process_that_has_founded_a_cluster_starts_complete(founder, grade):
     owner = Owner(first("n1", "n2", founder=founder), is_complete=False)
     assert owner.copies.proof(SLOT) == proof_of(grade, 2)
@@ -39,11 +39,11 @@ def test_only_the_process_that_has_founded_a_cluster_starts_complete(founder, gr
     assert owner.copies.grade(SLOT) == EMPTY
 
 
-@pytest.mark.parametrize("created_unix_ms", [1, 2000, 3000])
-def test_the_copies_of_another_cluster_count_for_nothing(created_unix_ms):
-    owner = Owner(THREE)
-    owner.follow(first("n1", "n2", "n3", created_unix_ms=created_unix_ms))
-    assert owner.copies.grade(SLOT) == EMPTY
+@pytest.mark.parametrize(("before", "after", "grade"), [(1, 2, EMPTY), (2, 1, EMPTY), (1, 1, COMPLETE)])
+def test_the_copies_of_another_cluster_count_for_nothing(before, after, grade):
+    owner = Owner(first("n1", "n2", created_unix_ms=before))
+    owner.follow(first("n1", "n2", created_unix_ms=after))
+    assert owner.copies.grade(SLOT) == grade
 
 
 @pytest.mark.parametrize("is_seen", [False, True])
@@ -54,8 +54,9 @@ def test_a_node_that_was_removed_and_added_between_two_records_has_missed_writes
     assert owner.copies.grade(SLOT) == THINNED
 
 
-def test_a_node_that_gets_a_new_place_in_the_very_next_record_has_missed_nothing():
-    owner = Owner(THREE.upgrade("n2", SPREADS))
+@pytest.mark.parametrize("record", [THREE, THREE.upgrade("n2", SPREADS)], ids=["first", "second"])
+def test_a_node_that_gets_a_new_place_in_the_very_next_record_has_missed_nothing(record):
+    owner = Owner(record)
     owner.follow(takeover(owner.record, "n1"))
     assert owner.copies.proof(SLOT) == proof_of(COMPLETE, 3)
 
@@ -224,6 +225,29 @@ def test_copies_that_were_left_out_cause_a_loss_only_at_a_later_restart(is_compl
     assert owner.judge(n2=THINNING, n3=THINNING if not is_complete else EMPTY) == findings
 
 
+def test_intact_slots_and_those_that_leave_hide_no_loss_in_the_same_slice():
+    joined, slots = THREE.next("n2", "joined", put=places("n4")), range(0, SLOTS, 17)
+    owner = Owner(THREE, is_complete=False)
+    owner.follow(joined)
+    owner.audit.begin(list(slots), is_hand_over=False)
+    for source in ("n2", "n3"):
+        owner.audit.take_grades(source, joined.version, dict.fromkeys(slots[::2], COMPLETE), at(1))
+    owner.audit.end(set(slots))
+    owner.audit.poll(set(), at(1))
+    staying = [slot for slot in slots[1::2] if "n1" in ring(*joined.ids).owners(slot)]
+    assert [report.affected for report in owner.audit.log.reports] == [slot_set(staying)]
+
+
+def test_a_slot_is_not_lost_if_most_owners_have_it_in_their_files():
+    owner = Owner(first("n0", "n1", "n2"), is_complete=False)
+    assert owner.judge(n0=SAVED, n2=SAVED) == [(("n1",), "at-risk")]
+
+
+def test_copies_with_different_spreads_count_together_among_the_owners_of_the_wider():
+    owner = Owner(THREE)
+    assert owner.judge(n2=proof_of(COMPLETE, 4), n3=proof_of(THINNED, 5)) == []
+
+
 def test_a_new_owner_is_no_restarted_one():
     owner = Owner(first("n2", "n3", "n4"), is_complete=False)
     owner.follow(owner.record.next("n2", "replaced", lost=["n4"], put=places("n1")))
@@ -267,15 +291,35 @@ def test_spreads_count_once_the_upgrade_is_finished(version, is_intact):
     assert (owner.audit.spread_beyond(2, [SLOT]) == set()) == is_intact
 
 
-@pytest.mark.parametrize(("spread", "unheard"), [(3, set()), (4, set()), (5, {"n2"})])
-def test_an_unheard_owner_is_compared_later_if_the_others_may_lack_a_write(spread, unheard):
+@pytest.mark.parametrize(
+    ("spread", "quorum", "unheard"), [(3, 2, set()), (4, 3, set()), (5, 3, {"n2"}), (3, 1, {"n2"})]
+)
+def test_an_unheard_owner_is_compared_later_if_the_others_may_lack_a_write(spread, quorum, unheard):
     owner = Owner(THREE)
+    owner.audit._write_quorum = lambda _owners: quorum
     owner.copies.widen(spread)
     owner.follow(THREE.next("n1", "drained", remove=["n3"]))
     assert owner.judge(n3=proof_of(COMPLETE, spread)) == []
     assert (owner.copies.spread(SLOT), owner.audit.to_compare) == (spread if unheard else 2, set())
     owner.follow(settled(owner.record))
     assert owner.audit.to_compare == unheard
+
+
+def test_so_is_one_beside_which_no_other_owner_has_sent_anything():
+    owner = Owner(first("n1", "n2", "n3", "n4", "n5", replicas=5))
+    owner.follow(owner.record.next("n1", "removed", lost=["n4", "n5"]))
+    assert owner.judge() == []
+    owner.follow(settled(owner.record))
+    assert owner.audit.to_compare == {"n2", "n3"}
+
+
+@pytest.mark.parametrize("joiners", [["n4"], ["n4", "n5"]])
+def test_but_not_if_the_slot_keeps_as_many_owners(joiners):
+    owner = Owner(first("n1", "n2", "n3", replicas=4))
+    owner.follow(owner.record.next("n1", "removed", lost=["n3"]))
+    owner.judge()
+    owner.follow(settled(owner.record.next("n1", "joined", put=places(*joiners))))
+    assert owner.audit.to_compare == set()
 
 
 def test_an_owner_that_was_unheard_in_an_earlier_hand_over_is_not_compared_again():
@@ -300,8 +344,9 @@ def test_nor_does_one_that_leaves():
 
 
 @pytest.mark.parametrize("is_removed_first", [False, True])
-def test_a_departed_source_counts_as_empty_only_where_a_body_is_missing(is_removed_first):
-    owner, slots = Owner(first("n1", "n2"), is_complete=False), {SLOT, SLOT + 1}
+@pytest.mark.parametrize(("version", "affected"), [(SPREADS - 1, []), (SPREADS, [1 << SLOT])])
+def test_a_departed_source_counts_as_empty_only_where_a_body_is_missing(is_removed_first, version, affected):
+    owner, slots = Owner(first("n1", "n2", version=version), is_complete=False), {SLOT, SLOT + 1}
     removed = owner.record.next("n1", "removed", lost=["n2"])
     owner.audit.begin(list(slots), is_hand_over=False)
     owner.audit.take_grades("n2", owner.record.version, dict.fromkeys(slots, COMPLETE), at(1))
@@ -312,7 +357,7 @@ def test_a_departed_source_counts_as_empty_only_where_a_body_is_missing(is_remov
     owner.audit.end({SLOT + 1})
     owner.audit.resume()
     owner.audit.poll(set(), at(1))
-    assert [report.affected for report in owner.audit.log.reports] == [slot_set([SLOT])]
+    assert [report.affected for report in owner.audit.log.reports] == affected
 
 
 # --- takeovers and stops ------------------------------------------------------------------------------------
@@ -335,6 +380,21 @@ def test_only_without_spreads_does_a_takeover_open_slots_by_itself(version, is_d
     owner.follow(drained, full_stop(drained).next("n2", "drained", remove=["n1"]))
     owner.follow(owner.record.next("n1", "taken over", lost=["n1", "n2"], put=places("n1")))
     assert owner.audit.has_work == is_due
+
+
+def test_such_a_takeover_begins_their_audit_anew():
+    owner = Owner(first("n1", "n2", "n3", version=SPREADS - 1))
+    owner.follow(owner.record.next("n2", "drained", remove=["n1"]))
+    owner.fetch(n2=COMPLETE)
+    owner.follow(owner.record.next("n1", "taken over", lost=["n1", "n2", "n3"], put=places("n1")))
+    owner.audit.poll(set(), at(1))
+    assert owner.findings == [(("n2", "n3"), "at-risk")]
+
+
+def test_the_members_that_remain_after_a_full_stop_are_named_like_any_owner():
+    owner = Owner(THREE, is_complete=False)
+    owner.follow(full_stop(THREE.next("n1", "removed", lost=["n3"])))
+    assert owner.judge() == [(("n1", "n2"), "lost")]
 
 
 @pytest.mark.parametrize(("is_judged", "gone"), [(True, ("n2",)), (False, ("n2", "n3"))])
@@ -390,6 +450,10 @@ def test_a_node_that_still_has_a_slot_corrects_the_report_of_its_loss():
     owner.audit.log.add([LossReport(at(1).unix_ms, at(1).unix_ms, ("n1",), lost, lost)], at(1))
     owner.audit.correct_reports(at(1))
     assert [(report.at_risk, report.lost) for report in owner.audit.log.reports] == [(1 << SLOT, 2 << SLOT)]
+    owner.copies.receive([2], (), at(0).unix_ms)
+    owner.audit.log.add([LossReport(at(1).unix_ms, at(1).unix_ms, ("n1",), 1 << 2, 1 << 2)], at(1))
+    owner.audit.correct_reports(at(1))
+    assert [report.at_risk for report in owner.audit.log.reports] == [slot_set([SLOT, 2])]
 
 
 def test_so_does_one_to_which_the_slot_returns_with_its_data():

@@ -11,13 +11,13 @@ from zephyr.replication.loss.grades import COMPLETE, EMPTY, PARTIAL, SAVED, THIN
 from zephyr.replication.loss.own_copies import OwnCopies
 
 SLOT, OTHER, LAST = 1, 2, SLOTS - 1
-TURNOVER = 17
-"""The count of evictions at which the store of these tests has evicted its five entries twice more."""
+TURNOVER = 13
+"""The count of evictions at which the store of these tests has evicted its three entries twice more."""
 
 
 @pytest.fixture
 def store():
-    store = SimpleNamespace(evictions=7, items=5, slots=[])
+    store = SimpleNamespace(evictions=7, items=3, slots=[])
     store.occupied_slots = lambda: store.slots
     return store
 
@@ -29,7 +29,7 @@ def resumed():
 
 @pytest.fixture
 def copies(store, resumed):
-    return OwnCopies("n2", store, resumed)
+    return OwnCopies(b"n2".decode(), store, resumed)  # An id from the wire is not the same object as a literal.
 
 
 def lost(*slots, first_ms=1000, last_ms=2000):
@@ -163,6 +163,13 @@ def test_a_slot_that_returns_is_partial_if_the_store_still_has_it(copies, store)
     assert [copies.grade(slot) for slot in slots] == [EMPTY, PARTIAL, EMPTY, EMPTY, COMPLETE]
 
 
+def test_writes_alone_give_an_owned_slot_no_grade(copies, store):
+    store.slots = [SLOT]
+    for _ in range(2):
+        copies.keep_only({SLOT})
+    assert copies.grade(SLOT) == EMPTY
+
+
 def test_an_owned_slot_keeps_its_grade_without_any_entry(copies):
     copies.complete([SLOT], (), 0)
     copies.keep_only({SLOT})
@@ -171,9 +178,16 @@ def test_an_owned_slot_keeps_its_grade_without_any_entry(copies):
 
 @pytest.mark.parametrize(("since_ms", "has_survived"), [(999, True), (1500, True), (2000, True), (2001, False)])
 def test_a_copy_has_survived_a_loss_if_it_had_data_by_then(copies, since_ms, has_survived):
-    copies.receive([SLOT, LAST], (), since_ms)
-    copies.complete([SLOT], (), 5000)
-    assert copies.survivors_of(lost(SLOT, OTHER)) == slot_set([SLOT] if has_survived else [])
+    copies.receive([0, LAST], (), since_ms)
+    copies.complete([0], (), 5000)
+    assert copies.survivors_of(lost(0, OTHER)) == slot_set([0] if has_survived else [])
+
+
+@pytest.mark.parametrize(("unix_ms", "slots"), [(999, [SLOT, LAST]), (1000, [LAST]), (2000, []), (2001, [])])
+def test_a_copy_has_begun_with_its_first_data(copies, unix_ms, slots):
+    copies.receive([SLOT], (), 1000)
+    copies.complete([SLOT, LAST], (), 2000)
+    assert copies.begun_after(unix_ms) == slot_set(slots)
 
 
 def test_a_copy_that_was_made_after_a_known_loss_has_not_survived_it(copies):

@@ -7,7 +7,7 @@ from zephyr.protocol.features import SPREADS
 from zephyr.ring.absence import Absence, MemberGeneration
 from zephyr.ring.record import Place, ReplicationConfig, first_record
 
-SLOT, EPOCH = 0, 7
+SLOT, EPOCH = 0, 1_700_000_000_007
 
 
 def places(*ids):
@@ -34,7 +34,7 @@ class Owner:
 
     def __init__(self, record, *, is_complete=True, slot=SLOT):
         self.slot = slot
-        self.node = StoreNode("n1")
+        self.node = StoreNode(b"n1".decode())  # An id from the wire is not the same object as a literal.
         self.audit = self.node.rebalancing.audit
         self.copies = self.audit.copies
         self.follow(record)
