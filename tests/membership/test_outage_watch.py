@@ -223,6 +223,16 @@ def test_the_silence_of_members_that_were_removed_first_does_not_date_the_outage
     assert node.see(ring(9, {"d": 1})) == Outage(at(46) - DRIFT, at(51) + DRIFT, healed, True, has_lost_place=True)
 
 
+def test_a_long_silence_of_a_replaced_member_and_a_short_one_of_another_are_no_cut():
+    node, replaced = Watched(), ring(6, ALL | {"b": 5})
+    node.lose("b")
+    node.run(30)
+    assert node.see(replaced) is None
+    node.lose("c")
+    outage = node.see(ring(9, WITHOUT_ME | {"b": 5}))
+    assert outage == Outage(at(47) - DRIFT, at(52) + DRIFT, replaced, is_pause=True, has_lost_place=True)
+
+
 def test_nor_does_a_cut_that_is_over():
     node = Watched()
     node.lose("b", "c")

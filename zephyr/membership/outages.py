@@ -24,7 +24,7 @@ from zephyr.gossip.swim import Swim
 from zephyr.membership.ownership import LongPause
 from zephyr.protocol.model import ClusterView, Instant, NodeId
 from zephyr.ring.outage import Outage
-from zephyr.ring.record import RingRecord
+from zephyr.ring.record import Place, RingRecord
 from zephyr.store.record import CLOCK_DRIFT_MAX_MS
 
 READINGS_MAX: Final = 128
@@ -32,14 +32,28 @@ READINGS_MAX: Final = 128
 READINGS_PER_LEASE: Final = 5
 
 
-class _Silence:
-    """What this node has seen of the other members since it noticed the last outage."""
+class _Silences:
+    """The members that were silent for long enough to have removed this node, during the last outage."""
 
-    def __init__(self, now: Instant) -> None:
-        self.noticed_s = now.monotonic_s
-        self.members: set[NodeId] = set()
+    def __init__(self, long_s: float) -> None:
         self.was_half = False
         """Whether half of the ring or more was silent at some time."""
+        self._long_s = long_s
+        self._open: dict[NodeId, tuple[float, Place | None]] = {}
+        """Each silent member -> when that was noticed, and its place then."""
+        self._long: dict[NodeId, Place] = {}
+
+    def follow(self, silent: list[NodeId], record: RingRecord, now: Instant) -> None:
+        """Note which members are silent now."""
+        for node_id, (since_s, place) in self._open.items():
+            if place is not None and now.monotonic_s - since_s > self._long_s:
+                self._long[node_id] = place
+        self._open = {item: self._open.get(item) or (now.monotonic_s, record.owner_place(item)) for item in silent}
+
+    def has_any_in(self, record: RingRecord) -> bool:
+        """Return whether one of them has the same place in a record."""
+        places = [(place, record.owner_place(node_id)) for node_id, place in self._long.items()]
+        return any(later is not None and later.since == place.since for place, later in places)
 
 
 class OutageWatch:
@@ -57,7 +71,7 @@ class OutageWatch:
         """When the last outage ceases to count; inf while a member is not heard."""
         self._is_cut_off = False
         """Whether half of the ring or more is silent."""
-        self._silence = _Silence(now)
+        self._silences = _Silences(settings.lease_ttl / 2)
 
     def read_clocks(self, now: Instant) -> None:
         """Keep a reading of the clocks, if one is due."""
@@ -92,17 +106,18 @@ class OutageWatch:
         if record is None or unnoticed is not None or (last is not None and not last.has_stayed(self._own_id, record)):
             self._last, outage = None, last or unnoticed
             if last is not None and unnoticed is not None and record is not None:
-                outage = self._extended(last, unnoticed, record, now)
+                self._silences.follow([], record, now)
+                outage = self._extended(last, unnoticed, record)
             return None if outage is None else outage._replace(has_lost_place=True)
         members = [row for row in view.members if row.in_ring]
         silent = [row for row in members if row.gossip != "alive"]
         if last is None:
-            self._silence = _Silence(now)
+            self._silences = _Silences(self._lasts_s / 2)
         if last is None or not (last.is_pause or self._is_cut_off):
             last = self._cut([row.member.id for row in silent if row.gossip != "left"], record) or last
         self._last, self._is_cut_off = last, 2 * len(silent) >= len(members)
-        self._silence.members.update(row.member.id for row in silent)
-        self._silence.was_half |= self._is_cut_off
+        self._silences.follow([row.member.id for row in silent], record, now)
+        self._silences.was_half |= self._is_cut_off
         self._ends_s = inf if silent else min(self._ends_s, now.monotonic_s + self._lasts_s)
         return None
 
@@ -120,20 +135,19 @@ class OutageWatch:
         is_drained = placed.is_handing_over(own_id) and own_id in record.admin_commands.drained
         return None if is_leaving or is_drained else outage
 
-    def _extended(self, last: Outage, unnoticed: Outage, record: RingRecord, now: Instant) -> Outage:
+    def _extended(self, last: Outage, unnoticed: Outage, record: RingRecord) -> Outage:
         """Return one outage for both, because the clocks may have stood still beside the one that was noticed.
 
-        A silence counts as a cut only if it can have cost the place: it was long, and a silent member is still in
-        the ring. If half of the ring was silent, what this node has written meanwhile may be at no other owner.
+        A silence counts as a cut only if it can have cost the place: it was long, and a silent member is still in the
+        ring. If half of the ring was silent, what this node has written meanwhile may be at no other owner.
         """
-        silence, both = self._silence, last.joined(unnoticed)
+        silences, both = self._silences, last.joined(unnoticed)
         if last.is_pause:
             return both
-        if not any(last.has_stayed(node_id, unnoticed.record) for node_id in silence.members):
-            return unnoticed  # This node still had its place when they lost theirs.
-        is_long = now.monotonic_s - silence.noticed_s > self._lasts_s / 2
-        is_cut = is_long and any(last.has_stayed(node_id, record) for node_id in silence.members)
-        if is_cut and silence.was_half:
+        if not silences.has_any_in(unnoticed.record):
+            return unnoticed
+        is_cut = silences.has_any_in(record)
+        if is_cut and silences.was_half:
             return last
         return both._replace(since_unix_ms=min(last.since_unix_ms, unnoticed.since_unix_ms), is_pause=not is_cut)
 
