@@ -136,6 +136,7 @@ NAMED: Final = {
     "pause-of-one-in-four": "4 pause:n4 resume",
     "pause-that-keeps-its-place": "4 etcd-stop pause:n3 resume",
     "join-during-a-pause": "3-no-folder drain:n1 pause:n1@copy add@copy",
+    "pause-of-a-third-node-that-joins": "3-no-folder drain:n1 add@switch pause:n4@copy",
     "drains-during-a-pause": "4 pause:n1 drain:n2 drain:n3",
     "rolling-restart": "3-no-folder term:n1 start:n1 term:n2 start:n2 term:n3 start:n3",
     "rolling-restart-during-a-pause": "3-no-folder pause:n1 nothing term:n2 start:n2 term:n3 start:n3",
