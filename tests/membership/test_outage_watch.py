@@ -1,12 +1,13 @@
 """When a node counts as having missed writes, and from when until when."""
 
 from dataclasses import replace
+from itertools import product
 from types import SimpleNamespace
 
 import pytest
 
 from zephyr.chaos.sim.faults import SETTINGS
-from zephyr.membership.outages import OutageWatch
+from zephyr.membership.outages import READINGS_MAX, READINGS_PER_LEASE, OutageWatch
 from zephyr.membership.ownership import LongPause
 from zephyr.protocol.model import Instant
 from zephyr.ring.outage import Outage
@@ -34,12 +35,13 @@ FIRST, REMOVED = ring(3, ALL), ring(6, WITHOUT_ME)
 class Watched:
     """A watch with its clocks. Members are heard until they fall silent."""
 
-    def __init__(self):
+    def __init__(self, runs_s=20):
         self.now_s = self.ahead_ms = 0
+        self.members = tuple(ALL)
         self.record, self.state, self.silent, self.gossip = FIRST, "serving", {}, "suspect"
         swim = SimpleNamespace(status=lambda node_id: SimpleNamespace(heard_s=self.silent[node_id]))
         self.watch = OutageWatch(replace(SETTINGS, id="me", lease_ttl=LEASE_S), swim, self.now)
-        self.run(20)
+        self.run(runs_s)
 
     @property
     def now(self):
@@ -53,7 +55,7 @@ class Watched:
         rows = [
             SimpleNamespace(
                 member=SimpleNamespace(id=node_id, state=self.state if node_id == "me" else "leaving"),
-                in_ring=node_id in ALL,
+                in_ring=node_id in self.members,
                 gossip=self.gossip if node_id in self.silent else "alive",
             )
             for node_id in (*ALL, "stranger")
@@ -62,7 +64,7 @@ class Watched:
         return self.watch.on_view(SimpleNamespace(members=rows), record, self.now)
 
     def run(self, seconds):
-        for _ in range(2 * seconds):
+        for _ in range(round(2 * seconds)):
             self.now_s += 0.5
             assert self.see(self.record) is None
 
@@ -86,6 +88,28 @@ def test_a_ring_has_forked_if_it_is_another_clusters_or_has_an_older_place_that_
     assert all(map(outage.is_fork, forks))
 
 
+@pytest.mark.parametrize("created", [0, 2], ids=["older", "younger"])
+def test_an_equal_place_in_another_cluster_is_not_the_same_place(created):
+    outage = Outage(0, 0, FIRST, is_pause=True)
+    assert not outage.has_stayed("me", ring(3, ALL, created=created))
+    assert outage.is_fork(ring(9, {"new": 4}, created=created))
+
+
+def test_a_member_has_stayed_only_with_the_very_same_place():
+    outage = Outage(0, 0, ring(3, {"me": 2}), is_pause=True)
+    assert [since for since in (1, 2, 3) if outage.has_stayed("me", ring(9, {"me": since}))] == [2]
+
+
+def test_two_outages_have_cost_the_place_if_either_has_and_are_a_pause_if_both_are():
+    for one, other in product((False, True), repeat=2):
+        joined = Outage(1, 5, FIRST, one, one).joined(Outage(2, 4, REMOVED, other, other))
+        assert joined == Outage(1, 5, FIRST, is_pause=one and other, has_lost_place=one or other)
+
+
+def test_a_pause_alone_has_not_cost_the_place():
+    assert not Watched().pause(8).has_lost_place
+
+
 def test_a_pause_allows_for_clock_drift_at_both_ends():
     assert Watched().pause(8) == Outage(at(20) - DRIFT, at(28) - DRIFT, FIRST, is_pause=True)
     assert Watched().pause(DRIFT / 1000).doubted_unix_ms == at(20) + DRIFT
@@ -95,6 +119,31 @@ def test_a_pause_is_dated_by_the_clock_from_before_it():
     node = Watched()
     node.ahead_ms = HOUR_MS
     assert node.pause(8)[:2] == (at(20) - DRIFT, at(28) + HOUR_MS - DRIFT)
+
+
+@pytest.mark.parametrize("began_s", [20.5, 21, 21.5, 22, 22.5])
+def test_a_correction_of_the_clock_counts_from_the_next_reading_on(began_s):
+    node = Watched()
+    node.ahead_ms = HOUR_MS
+    node.run(began_s - 20)
+    is_read = began_s >= 20 + LEASE_S / READINGS_PER_LEASE
+    assert node.pause(8).since_unix_ms == at(began_s) + HOUR_MS * is_read - DRIFT
+
+
+def test_readings_go_on_after_a_gap_and_are_a_share_of_the_lease_time_apart():
+    watch = OutageWatch(replace(SETTINGS, id="me", lease_ttl=3.5 * READINGS_PER_LEASE), None, Instant(0, at(0)))
+    for now_s, ahead_ms, known_ms in (3.25, 1, 0), (3.5, 2, 2), (6.75, 3, 2), (9, 4, 4):
+        watch.read_clocks(Instant(now_s, at(now_s) + ahead_ms))
+        assert watch.on_pause(LongPause(now_s + 8, 0, 8), FIRST).since_unix_ms == at(now_s) + known_ms - DRIFT
+
+
+def test_a_time_before_all_readings_is_dated_by_the_oldest():
+    node = Watched()
+    node.silent["b"] = -3
+    for _ in range(READINGS_MAX):
+        node.ahead_ms += HOUR_MS
+        node.run(1)
+    assert node.see(REMOVED).since_unix_ms == at(-3) + HOUR_MS - DRIFT
 
 
 @pytest.mark.parametrize("record", [None, REMOVED])
@@ -170,6 +219,47 @@ def test_two_pauses_are_one_outage_while_the_first_counts(between_s, since_s):
     node.run(between_s)
     node.pause(8)
     assert node.see(REMOVED).since_unix_ms == at(since_s) - DRIFT
+
+
+@pytest.mark.parametrize(("between_s", "is_one"), [(LEASE_S - 1, True), (LEASE_S, False), (LEASE_S + 1, False)])
+def test_a_pause_ceases_to_count_also_while_the_view_stays_the_same(between_s, is_one):
+    node = Watched()
+    node.pause(8)
+    node.now_s += between_s
+    node.pause(8)
+    assert node.see(REMOVED).since_unix_ms == at(20 if is_one else 28 + between_s) - DRIFT
+
+
+@pytest.mark.parametrize("pauses", [1, 2])
+@pytest.mark.parametrize("is_first_event", [True, False])
+def test_a_pause_is_forgotten_a_lease_time_later_even_without_a_view_in_between(is_first_event, pauses):
+    node = Watched(runs_s=0 if is_first_event else 20)
+    for _ in range(pauses):
+        node.pause(8)
+    node.now_s += LEASE_S + 1
+    assert node.see(None) is None
+
+
+def test_a_third_of_the_ring_that_is_silent_is_no_cut():
+    node = Watched()
+    node.members = ("me", "b", "c")
+    node.lose("b")
+    assert node.see(REMOVED).doubted_unix_ms == node.now.unix_ms + DRIFT
+
+
+def test_one_silent_member_of_two_is_a_cut():
+    node = Watched()
+    node.members = ("me", "b")
+    node.lose("b")
+    assert node.see(REMOVED).doubted_unix_ms == at(20) - DRIFT
+
+
+@pytest.mark.parametrize("gossip", ["suspect", "dead"])
+def test_a_member_that_is_suspected_or_dead_begins_a_cut(gossip):
+    node = Watched()
+    node.gossip = gossip
+    node.lose("b")
+    assert node.see(None).since_unix_ms == at(20) - DRIFT
 
 
 @pytest.mark.parametrize("heals", [True, False])

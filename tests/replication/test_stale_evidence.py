@@ -71,11 +71,21 @@ def test_each_sign_of_a_full_store_counts_as_an_eviction(sign):
     assert bool(has_evicted(store)) == (sign is not None)
 
 
-def test_a_key_without_its_version_is_refused():
+@pytest.mark.parametrize("count", [1, 3])
+def test_a_request_without_one_version_for_each_key_is_refused(count):
+    request = CheckKeys((b"one", b"two"), ASKED * count)
     with pytest.raises(ValidationError):
-        tell_of_keys(
-            CheckKeys((b"one", b"two"), ASKED), OneKey(None, b""), lambda _slot: True, lambda *_: False, NOW_MS
-        )
+        tell_of_keys(request, OneKey(None, b""), lambda _slot: True, lambda *_: False, NOW_MS)
+
+
+def test_each_key_of_a_page_is_judged_by_its_own_version():
+    request = CheckKeys((b"a", b"b", b"c", b"d"), NEWER + ASKED + OLDER + ASKED)
+    reply = tell_of_keys(request, OneKey(None, ASKED), lambda _slot: True, lambda *_: False, NOW_MS)
+    assert reply.statements == bytes([UNSURE, KNOWN, OUTDATED, KNOWN])
+
+
+def test_the_statements_keep_their_numbers_because_other_releases_read_them():
+    assert (UNSURE, KNOWN, ABSENT, OUTDATED, DOUBTED) == (0, 1, 2, 3, 4)
 
 
 def test_no_drop_is_without_a_witness_and_a_node_that_has_kept_its_place_needs_all():

@@ -48,6 +48,17 @@ def test_a_slice_is_short_and_the_slices_miss_nothing(name):
     cache.store.check_invariants()
 
 
+def test_a_slice_counts_each_range_and_each_entry_as_a_step():
+    cache, withheld = Cache(), Withheld()
+    keys = list({key_slot(b"%d" % number): b"%d" % number for number in range(SLICE_STEPS)}.values())
+    for key in keys:
+        cache.put(key, 1)
+    drop = ValueDrop(cache.store, withheld)
+    drop.begin(map(key_slot, keys), version_after(cache.now_ms))
+    drop.poll()
+    assert len(withheld.in_drop) == cache.store.items == len(keys) - SLICE_STEPS // 2
+
+
 def begin_drop(cluster, host="n1"):
     cluster.node(host)._repair.drop_values([key_slot(KEY)], version_after(cluster.instant().unix_ms - 1))
     return cluster.node(host)

@@ -8,7 +8,7 @@ from msgspec import ValidationError
 
 from zephyr.config import SLOTS
 from zephyr.protocol.loss_report import LossReport, as_bits, slot_set
-from zephyr.replication.repair.witnesses import Witnesses
+from zephyr.replication.repair.witnesses import Witnesses, reported_since
 from zephyr.ring.outage import Outage
 
 SINCE_MS, SLOT, OTHER_SLOT = 5000, 11, 12
@@ -64,6 +64,16 @@ def test_heirs_do_not_testify_where_they_may_have_inherited_nothing(is_pause, ha
         is_barred = not has_etcd or (last_ms >= SINCE_MS and (is_emptied or not is_pause))
         assert witnesses.among(["new"], SLOT) == ["new"] * (not is_barred)
         assert witnesses.among(["new"], OTHER_SLOT) == ["new"]
+
+
+def test_without_a_report_heirs_testify_in_each_slot():
+    witnesses = witnesses_of()
+    witnesses.admit_heirs((), has_etcd=True)
+    assert all(witnesses.among(["new"], slot) for slot in (0, 1, SLOTS - 1))
+
+
+def test_a_slot_counts_as_reported_even_if_a_copy_of_it_is_left():
+    assert reported_since([LossReport(1, SINCE_MS, (), 0b110, 0b100)], SINCE_MS) == 0b110
 
 
 @pytest.mark.parametrize("size", [1, SLOTS // 8 - 1, SLOTS // 8 + 1])
