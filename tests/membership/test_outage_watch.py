@@ -244,6 +244,7 @@ def test_a_third_of_the_ring_that_is_silent_is_no_cut():
     node = Watched()
     node.members = ("me", "b", "c")
     node.lose("b")
+    node.run(LEASE_S)
     assert node.see(REMOVED).doubted_unix_ms == node.now.unix_ms + DRIFT
 
 
@@ -251,6 +252,7 @@ def test_one_silent_member_of_two_is_a_cut():
     node = Watched()
     node.members = ("me", "b")
     node.lose("b")
+    node.run(LEASE_S)
     assert node.see(REMOVED).doubted_unix_ms == at(20) - DRIFT
 
 
@@ -331,6 +333,14 @@ def test_nor_does_a_cut_that_is_over():
     node.lose("b")
     node.run(LEASE_S)
     assert node.see(REMOVED).doubted_unix_ms == node.now.unix_ms + DRIFT
+
+
+@pytest.mark.parametrize("seconds", [0, 1, 2, 2.5, 20])
+def test_a_silence_is_long_from_just_over_half_a_lease_time_on(seconds):
+    node = Watched()
+    node.lose("b")  # It is noticed half a second before this returns.
+    node.run(seconds)
+    assert node.see(REMOVED).is_pause == (0.5 + seconds <= LEASE_S / 2)
 
 
 def test_a_pause_replaces_the_silence_of_one_member():

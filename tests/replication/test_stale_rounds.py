@@ -283,6 +283,16 @@ def test_a_node_that_has_kept_its_place_doubts_no_slot_of_a_silent_owner(silent,
     assert node.withheld.in_doubt == doubted
 
 
+@pytest.mark.parametrize("stage", ["only round", "first round", "last round"])
+def test_only_a_returning_node_waits_for_an_owner_that_has_joined_during_the_round(stage):
+    node = Checker().reach(stage)
+    node.put()
+    joined = record(8, me=1 if stage == "only round" else 7, b=1, c=1, d=8)
+    node.see(joined, Ring("me", "b", "c"), Ring("me", "b", "d"))
+    node.hear_forgotten()
+    assert list(node.calls) == (["b", "c"] if stage == "only round" else ["b", "c", "d"])
+
+
 @pytest.mark.parametrize("late_s", [0, 0.25])
 @pytest.mark.parametrize("statements", [{}, {"b": OUTDATED}], ids=["none answers", "one answers"])
 def test_a_node_that_has_kept_its_place_gives_up_a_page_that_keeps_it_waiting(statements, late_s):
