@@ -89,6 +89,16 @@ def test_so_can_one_beside_a_hung_owner_that_only_the_previous_ring_has():
     assert with_outage(survey, [])[1] == "Some requests may fail until the ring has changed."
 
 
+@pytest.mark.parametrize("are_ready", [True, False])
+def test_previous_owners_that_have_never_been_in_sync_can_fail_requests(are_ready):
+    documents = Documents(3)
+    for member in ("n2", "n3"):
+        STATES["catching up"](documents, member)
+        documents.infos[member]["ready"] = are_ready
+    documents.ring.update(step="copy", former=["n1", "n2", "n3"])
+    assert bool(with_outage(documents.survey(), [])[1]) != are_ready
+
+
 def test_no_kind_of_finding_says_that_requests_work_while_they_fail():
     survey = stop(Documents(3), "n2", "n3").survey()
     for code in KINDS:

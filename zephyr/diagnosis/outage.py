@@ -110,13 +110,13 @@ class _Owners:
 
         A member of neither ring may have been one of them, and have died, even if it runs again. Its slots then have
         one owner less to spare. And while any owner is weak, one that copies may be waiting for slots that it had
-        before, as after its restart.
+        before, as after its restart. So may one that is not ready yet.
         """
         survey = self._survey
         former = [item for item in survey.own["ring"]["former"] if item in survey.rows]
         missing = [item for item in former if item in weak or self._is_absent(item) or self._is_doubtful(item)]
-        if weak or missing:
-            missing += [item for item in former if item not in missing and self._is_copying(item)]
+        copying = [item for item in former if item not in missing and self._is_copying(item)]
+        missing += copying if weak or missing else [item for item in copying if not survey.infos[item]["ready"]]
         has_lost_one = any(item not in former and item not in self._zones for item in survey.rows)
         return len(missing) + has_lost_one > (min(survey.replicas, len(former)) - 1) // 2 and bool(missing)
 
