@@ -154,7 +154,7 @@ class Life:
         record = self.process.node.record
         if self.was_killed:
             return LOST
-        if self.process.has_handed_off or self.stop:
+        if self.process.has_handed_off or self.stop or (record is not None and record.is_handing_over(self._id)):
             return None
         if self._has_timed_out:
             is_handing_off = record is not None and record.place(self._id) is None
