@@ -13,6 +13,7 @@ from zephyr.protocol.model import Instant
 from zephyr.ring.outage import Outage
 from zephyr.ring.record import Place, PreviousRing, RingRecord
 from zephyr.store.record import CLOCK_DRIFT_MAX_MS as DRIFT
+from zephyr.store.record import HybridLogicalClock, version_after
 
 LEASE_S, EPOCH_MS, HOUR_MS = 5, 1_700_000_000_000, 3_600_000
 ALL = {"me": 1, "b": 1, "c": 1, "d": 1}
@@ -36,11 +37,12 @@ class Watched:
     """A watch with its clocks. Members are heard until they fall silent."""
 
     def __init__(self, runs_s=20):
-        self.now_s = self.ahead_ms = 0
+        self.now_s, self.ahead_ms, self.has_traffic = 0, 0, True
         self.members = tuple(ALL)
         self.record, self.state, self.silent, self.gossip = FIRST, "serving", {}, "suspect"
         swim = SimpleNamespace(status=lambda node_id: SimpleNamespace(heard_s=self.silent[node_id]))
-        self.watch = OutageWatch(replace(SETTINGS, id="me", lease_ttl=LEASE_S), swim, self.now)
+        self.clock = HybridLogicalClock("me")
+        self.watch = OutageWatch(replace(SETTINGS, id="me", lease_ttl=LEASE_S), swim, self.clock, self.now)
         self.run(runs_s)
 
     @property
@@ -61,6 +63,8 @@ class Watched:
             for node_id in (*ALL, "stranger")
         ]
         self.watch.read_clocks(self.now)
+        if self.has_traffic:  # From a member whose clock is ahead.
+            assert self.clock.observe(version_after(self.now.unix_ms + DRIFT - 1), self.now.unix_ms)
         return self.watch.on_view(SimpleNamespace(members=rows), record, self.now)
 
     def run(self, seconds):
@@ -131,7 +135,7 @@ def test_a_correction_of_the_clock_counts_from_the_next_reading_on(began_s):
 
 
 def test_readings_go_on_after_a_gap_and_are_a_share_of_the_lease_time_apart():
-    watch = OutageWatch(replace(SETTINGS, id="me", lease_ttl=3.5 * READINGS_PER_LEASE), None, Instant(0, at(0)))
+    watch = OutageWatch(replace(SETTINGS, id="me", lease_ttl=3.5 * READINGS_PER_LEASE), None, None, Instant(0, at(0)))
     for now_s, ahead_ms, known_ms in (3.25, 1, 0), (3.5, 2, 2), (6.75, 3, 2), (9, 4, 4):
         watch.read_clocks(Instant(now_s, at(now_s) + ahead_ms))
         assert watch.on_pause(LongPause(now_s + 8, 0, 8), FIRST).since_unix_ms == at(now_s) + known_ms - DRIFT
@@ -162,6 +166,12 @@ def test_an_unnoticed_outage_begins_a_lease_time_ago_by_a_kept_reading_and_lasts
     since_ms, until_ms = at(19) - DRIFT, at(24) + ahead_ms + DRIFT
     assert node.see(record) == Outage(since_ms, until_ms, FIRST, is_pause=True, has_lost_place=True)
     node.run(1)
+
+
+def test_no_write_from_after_the_removal_is_in_doubt():
+    node = Watched()
+    node.ahead_ms, node.has_traffic = HOUR_MS, False
+    assert node.see(REMOVED).doubted_unix_ms == at(20) + DRIFT
 
 
 def test_a_removal_counts_although_the_node_had_no_record_in_between():
@@ -199,7 +209,10 @@ def test_a_pause_counts_until_all_were_heard_for_a_lease_time():
         node = Watched()
         node.pause(8)
         node.run(seconds)
-        assert node.see(REMOVED)[:2] == (at(since_s) - DRIFT, at(28 + seconds) + DRIFT)
+        assert node.see(REMOVED)[:2] == (
+            at(since_s) - DRIFT,
+            at(28 + seconds) + (DRIFT if seconds == LEASE_S else -DRIFT),
+        )
 
 
 def test_a_silent_member_keeps_a_pause_on_record_through_the_next():
@@ -347,7 +360,7 @@ def test_a_pause_replaces_the_silence_of_one_member():
     node = Watched()
     node.lose("b")
     node.pause(8)
-    assert node.see(REMOVED) == Outage(at(21) - DRIFT, at(29) + DRIFT, FIRST, is_pause=True, has_lost_place=True)
+    assert node.see(REMOVED) == Outage(at(21) - DRIFT, at(29) - DRIFT, FIRST, is_pause=True, has_lost_place=True)
 
 
 def test_a_member_that_has_left_begins_no_cut():

@@ -9,8 +9,9 @@ exact, until they are half of the ring.
 
 A node whose clocks have stood still notices nothing. So losing its place is itself evidence of an outage, unless it is
 leaving, has handed its data over for a drain, or meets a forked ring. That outage began at most `--lease-ttl` of
-running time ago, and lasts until now. The wall clock may have been corrected meanwhile, so each past time comes from a
-reading that was kept.
+running time ago. The wall clock may have been corrected meanwhile, so each past time comes from a reading that was
+kept. All versions that the node has seen so far are in doubt, but no later one: its next writes count for a
+quorum.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from zephyr.membership.ownership import LongPause
 from zephyr.protocol.model import ClusterView, Instant, NodeId
 from zephyr.ring.outage import Outage
 from zephyr.ring.record import Place, RingRecord
-from zephyr.store.record import CLOCK_DRIFT_MAX_MS
+from zephyr.store.record import CLOCK_DRIFT_MAX_MS, HybridLogicalClock
 
 READINGS_MAX: Final = 128
 """They reach back for 25 lease times, because a large ring takes long to suspect half of its members."""
@@ -59,10 +60,11 @@ class _Silences:
 class OutageWatch:
     """Follows this node's pauses and suspicions, and says when its values must be checked."""
 
-    def __init__(self, settings: Settings, swim: Swim, now: Instant) -> None:
+    def __init__(self, settings: Settings, swim: Swim, clock: HybridLogicalClock, now: Instant) -> None:
         self._own_id = settings.id
         self._lasts_s = settings.lease_ttl
         self._swim = swim
+        self._clock = clock
         self._readings = deque([now], READINGS_MAX)
         self._placed: RingRecord | None = None
         """The newest record, if this node has a place in it."""
@@ -107,7 +109,7 @@ class OutageWatch:
             self._last, outage = None, last or unnoticed
             if last is not None and unnoticed is not None and record is not None:
                 self._silences.follow([], record, now)
-                outage = self._extended(last, unnoticed, record)
+                outage = self._extended(last, unnoticed, record, now)
             return None if outage is None else outage._replace(has_lost_place=True)
         members = [row for row in view.members if row.in_ring]
         silent = [row for row in members if row.gossip != "alive"]
@@ -128,22 +130,22 @@ class OutageWatch:
         if placed is None or placed is record:
             return None
         since_ms = self._earliest_unix_ms(now.monotonic_s - self._lasts_s)
-        outage = Outage(since_ms, now.unix_ms + CLOCK_DRIFT_MAX_MS, placed, is_pause=True)
+        outage = Outage(since_ms, self._clock.latest_unix_ms(0), placed, is_pause=True)
         if outage.has_stayed(own_id, record) or outage.is_fork(record):
             return None
         is_leaving = any(row.member.id == own_id and row.member.state != "serving" for row in view.members)
         is_drained = placed.is_handing_over(own_id) and own_id in record.admin_commands.drained
         return None if is_leaving or is_drained else outage
 
-    def _extended(self, last: Outage, unnoticed: Outage, record: RingRecord) -> Outage:
+    def _extended(self, last: Outage, unnoticed: Outage, record: RingRecord, now: Instant) -> Outage:
         """Return one outage for both, because the clocks may have stood still beside the one that was noticed.
 
         A silence counts as a cut only if it can have cost the place: it was long, and a silent member is still in the
         ring. If half of the ring was silent, what this node has written meanwhile may be at no other owner.
         """
         silences, both = self._silences, last.joined(unnoticed)
-        if last.is_pause:
-            return both
+        if last.is_pause:  # As if it had lasted until now.
+            return last._replace(doubted_unix_ms=max(last.doubted_unix_ms, now.unix_ms - CLOCK_DRIFT_MAX_MS))
         if not silences.has_any_in(unnoticed.record):
             return unnoticed
         is_cut = silences.has_any_in(record)

@@ -137,6 +137,7 @@ NAMED: Final = {
     "pause-that-keeps-its-place": "4 etcd-stop pause:n3 resume",
     "join-during-a-pause": "3-no-folder drain:n1 pause:n1@copy add@copy",
     "pause-of-a-third-node-that-joins": "3-no-folder drain:n1 add@switch pause:n4@copy",
+    "kill-beside-a-returning-node": "3-no-folder pause:n1 resume kill:n2@fetching",
     "drains-during-a-pause": "4 pause:n1 drain:n2 drain:n3",
     "rolling-restart": "3-no-folder term:n1 start:n1 term:n2 start:n2 term:n3 start:n3",
     "rolling-restart-during-a-pause": "3-no-folder pause:n1 nothing term:n2 start:n2 term:n3 start:n3",
