@@ -352,8 +352,17 @@ def test_nor_does_a_cut_that_is_over():
 def test_a_silence_is_long_from_just_over_half_a_lease_time_on(seconds):
     node = Watched()
     node.lose("b")  # It is noticed half a second before this returns.
-    node.run(seconds)
+    node.now_s += seconds
     assert node.see(REMOVED).is_pause == (0.5 + seconds <= LEASE_S / 2)
+
+
+def test_a_silent_member_that_has_an_older_place_in_a_rival_ring_has_not_stayed():
+    node = Watched()
+    node.see(ring(3, ALL | {"b": 2}))
+    node.lose("b")
+    node.run(LEASE_S)
+    node.see(ring(4, ALL))
+    assert node.see(REMOVED).is_pause
 
 
 def test_a_pause_replaces_the_silence_of_one_member():
