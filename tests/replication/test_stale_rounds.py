@@ -139,7 +139,7 @@ def test_a_record_with_the_same_place_disturbs_no_other_check():
 
 
 @pytest.mark.parametrize(("first", "second"), list(product((KEPT, LOST), repeat=2)))
-def test_a_second_outage_restarts_the_check_for_both_unless_only_it_has_cost_the_place(first, second):
+def test_a_second_outage_restarts_the_check_for_both(first, second):
     node, key = comparing(first)
     late, node.calls = node.calls, {}
     has_lost_place = LOST in (first, second)
@@ -147,7 +147,7 @@ def test_a_second_outage_restarts_the_check_for_both_unless_only_it_has_cost_the
         second._replace(since_unix_ms=NOW_MS - 500, doubted_unix_ms=NOW_MS), RETURNED if has_lost_place else None
     )
     assert node.check.stage == ("first round" if has_lost_place else "only round")
-    assert node.request("b").since_unix_ms == (NOW_MS - 500 if (first, second) == (KEPT, LOST) else SINCE_MS)
+    assert node.request("b").since_unix_ms == SINCE_MS
     assert node.withheld.doubted_before == version_after(NOW_MS)
     node.calls, progress = late, node.transfers.progress
     node.hear(b=OUTDATED, c=OUTDATED)
