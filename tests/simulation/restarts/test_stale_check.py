@@ -374,7 +374,6 @@ def test_heirs_that_have_inherited_nothing_do_not_testify_while_the_report_is(is
     assert found(cluster, KEPT) == KEPT * is_current
 
 
-@pytest.mark.nightly
 def test_two_nodes_that_return_together_do_not_confirm_each_other():
     cluster = cluster_of(4)
     sleep_until_removed(cluster, "n1")
@@ -391,7 +390,6 @@ def test_two_nodes_that_return_together_do_not_confirm_each_other():
     assert found(cluster, DELETED + KEPT) == KEPT
 
 
-@pytest.mark.nightly
 def test_an_owner_that_gave_a_slot_away_and_got_it_back_has_forgotten_there():
     cluster = cluster_of(shutdown_delay=0.1, replicas=2, memory=1 << 20)
     keys = [b"key-%d" % number for number in range(60)]
@@ -435,7 +433,7 @@ def keys_after_a_split(restarted, pause_s, **options):
     return found(cluster, newer)
 
 
-@pytest.mark.nightly
+@pytest.mark.nightly(but=["2"])
 @pytest.mark.parametrize("pause_s", [0, 2])
 def test_the_members_of_a_forked_ring_are_no_heirs(pause_s):
     without_heirs = keys_after_a_split(["n1"], pause_s, replicas=2, version_max=features.HEIRS - 1)
