@@ -403,6 +403,11 @@ def decode_record(text: bytes) -> RingRecord:
     )  # fmt: skip
 
 
+def founding_of(version: RingVersion) -> bytes:
+    """Return the part of a version that all records of one cluster share."""
+    return version[:6]
+
+
 def version_of(record: RingRecord | None) -> RingVersion:
     """Return the version of a record; `NO_RING` without one."""
     return NO_RING if record is None else record.version

@@ -8,6 +8,8 @@ from zephyr.chaos.sim.faults import SETTINGS
 from zephyr.chaos.sim.full_cache import ROOM, VALUE, full_settings
 from zephyr.chaos.sim.gossip_scenarios import Case
 from zephyr.chaos.sim.loss_scenarios import LossCluster, LossRun, run_case
+from zephyr.chaos.sim.operations.play import Play
+from zephyr.chaos.sim.operations.steps import parse_sequence
 from zephyr.protocol.features import SPREADS
 from zephyr.protocol.loss_report import RETENTION_MS, slot_share
 from zephyr.protocol.model import CLUSTER_VERSION_MAX, FlushRequest, WriteRequest
@@ -362,3 +364,13 @@ def test_the_checks_of_random_runs_catch_a_wrong_verdict(victims, verdict, wrong
     monkeypatch.setattr(audit, "judge", mutant)
     with pytest.raises(AssertionError, match=r"lost other slots|hurt others"):
         KillEpisode(victims).run()
+
+
+def test_the_loss_of_a_cluster_that_a_stranger_has_founded_is_not_reported_in_the_real_one():
+    sequence = parse_sequence("4-no-etcd stop add kill:n5 start-all")
+    play = Play(sequence.cluster)
+    play.play(sequence.steps)
+    play.reach("settled")
+    play.finish()
+    assert any("n5 note data-lost" in line for line in play.world.log)
+    assert [node.rebalancing.audit.log.reports for node in play.world.running().values()] == [()] * 5

@@ -16,11 +16,13 @@ from zephyr.protocol import features
 from zephyr.protocol.calls import Calls
 from zephyr.protocol.events import Effect, Note, PeerAnswered
 from zephyr.protocol.loss_report import LossReport, merge_reports, pack_reports, unpack_reports
-from zephyr.protocol.model import Instant, NodeId, RingVersion, TimelineEntry
-from zephyr.protocol.operations import LossReports, reply_of
+from zephyr.protocol.model import NO_RING, Instant, NodeId, RingVersion, TimelineEntry
+from zephyr.protocol.operations import LossReports, Refusal, reply_of
+from zephyr.protocol.peer import Status
 from zephyr.protocol.versions import ClusterVersion
 from zephyr.replication import pacing
 from zephyr.replication.pacing import PacedCaller
+from zephyr.ring.record import founding_of
 
 FAN_OUT: Final = 4
 ROUND_S: Final = 0.1
@@ -39,6 +41,8 @@ class LossLog:
         self._id = node_id
         self._calls = calls
         self._cluster_version = cluster_version
+        self._founding = founding_of(NO_RING)
+        """That of the cluster to which the reports belong."""
         self._informed: set[NodeId] = set()
         """The members that have these very reports."""
         self._callers: dict[NodeId, PacedCaller] = {}
@@ -66,6 +70,12 @@ class LossLog:
             self._note_max_s = min(self._note_max_s, now.monotonic_s + NOTE_DELAY_MAX_S)
             self._note_s = min(self._note_max_s, now.monotonic_s + QUIET_S)
             self.wake()
+
+    def follow(self, version: RingVersion) -> None:
+        """Follow the ring in use. What another cluster has lost says nothing of this one's keys."""
+        if founding_of(version) != self._founding:
+            self.reports = () if self._founding != founding_of(NO_RING) else self.reports
+            self._founding = founding_of(version)
 
     def on_connected(self, node_id: NodeId) -> None:
         """Inform a member again, because it may have restarted."""
@@ -123,8 +133,12 @@ class LossLog:
             if sent == self.reports and self._callers.get(node_id) is caller:
                 self._informed.add(node_id)
 
-    def serve(self, request: LossReports, _version: RingVersion, now: Instant) -> LossReports:
+    def serve(self, request: LossReports, version: RingVersion, now: Instant) -> LossReports | Refusal:
         """Merge a member's reports, and reply with those that it lacks. Raises ValidationError."""
         received = unpack_reports(request.packed)
+        if self._founding == founding_of(NO_RING):
+            self.follow(version)
+        if founding_of(version) != self._founding:
+            return Refusal(Status.UNCONFIRMED, ("is in another cluster",))
         self.add(received, now)
         return LossReports(pack_reports([report for report in self.reports if report not in received]))
