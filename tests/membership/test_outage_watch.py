@@ -114,6 +114,13 @@ def test_a_pause_alone_has_not_cost_the_place():
     assert not Watched().pause(8).has_lost_place
 
 
+def test_there_are_no_heirs_in_a_fork_or_in_a_ring_that_this_node_has_taken_over():
+    outage, taken = Outage(0, 0, ring(3, {"me": 1, "b": 1}), is_pause=True), {"me": 8, "new": 8}
+    heirs = (ring(2, ALL), ring(3, {"me": 1, "b": 1}), ring(8, {"new": 8}), ring(8, {"me": 8, "new": 7}))
+    assert not any(outage.has_no_heirs("me", record) for record in heirs)
+    assert all(outage.has_no_heirs("me", it) for it in (ring(8, taken), ring(3, ALL), ring(2, {"b": 2}, created=2)))
+
+
 def test_a_pause_allows_for_clock_drift_at_both_ends():
     assert Watched().pause(8) == Outage(at(20) - DRIFT, at(28) - DRIFT, FIRST, is_pause=True)
     assert Watched().pause(DRIFT / 1000).doubted_unix_ms == at(20) + DRIFT

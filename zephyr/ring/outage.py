@@ -32,6 +32,17 @@ class Outage(NamedTuple):
         is_same_cluster = record.created_unix_ms == self.record.created_unix_ms
         return not is_same_cluster or not all(self.has_stayed(node_id, record) for node_id in older)
 
+    def has_no_heirs(self, own_id: NodeId, record: RingRecord) -> bool:
+        """Return whether a ring lacks the data of the last one: it has forked, or this node has taken it over.
+
+        The ring in use can be older than the last record, and then shows neither.
+        """
+        if record.created_unix_ms == self.record.created_unix_ms and record.number < self.record.number:
+            return False
+        holders = record.holders.places
+        are_all_new = len({place.since for place in holders}) == 1 and not self.has_stayed(own_id, record)
+        return self.is_fork(record) or (are_all_new and any(place.id == own_id for place in holders))
+
     def joined(self, later: Outage) -> Outage:
         """Return one outage for this one and a later one."""
         return self._replace(

@@ -374,6 +374,21 @@ def test_heirs_that_have_inherited_nothing_do_not_testify_while_the_report_is(is
     assert found(cluster, KEPT) == KEPT * is_current
 
 
+def test_removed_nodes_that_take_a_dead_ring_over_are_not_each_others_heirs():
+    cluster, keys = cluster_of(5), [b"key-%d" % number for number in range(30)]
+    write(cluster, keys, quorum="all")
+    held = [key for key in keys if {"n1", "n2"} & {*cluster.node("n1").ring.owners(key_slot(key))}]
+    sleep_until_removed(cluster, "n1", "n2")
+    for node_id in ("n3", "n4", "n5"):
+        cluster.crash(node_id)
+    cluster.wait(5)
+    for node_id in ("n1", "n2"):
+        cluster.resume(node_id)
+    cluster.until(lambda: cluster.is_serving(["n1", "n2"]))
+    cluster.wait(2)
+    assert found(cluster, keys) == held
+
+
 def test_two_nodes_that_return_together_do_not_confirm_each_other():
     cluster = cluster_of(4)
     sleep_until_removed(cluster, "n1")

@@ -9,6 +9,7 @@ testify only once they are in sync. They do not testify where they may have inhe
 
     where                                                      because
     the ring has forked from this node's last one              its members never had this side's writes
+    this node has taken a dead ring over                       the others have only what it has given them
     the slot has lost all its copies since the outage began    this node has the only data
     after a cut, the slot has lost any data since              the other side may lack what this node has
     without etcd, any current report names the slot            restarts can hide a fork, but not its report
