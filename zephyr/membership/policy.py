@@ -21,7 +21,7 @@ first rule that matches applies. The table has no timers: `zephyr.membership.rec
 
     gone        dead for `evict_after`, or less if its removal is urgent (`Reconciler._gossip_fact`)
     overdue     never heard, and silent by TCP, for `unknown_timeout`; if it is not registered, for `absent_max_s`.
-                Without etcd, the shorter time holds for the members of the ring that the state folder has kept
+                Without etcd, `absent_max_s` holds for the members of the ring that the state folder has kept
 
 *Proposed change*:
 
