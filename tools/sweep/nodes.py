@@ -129,6 +129,12 @@ class Node:
             return peak_bytes
         return 0
 
+    def code_bytes(self) -> int:
+        """Return its resident program code, which the kernel drops when memory is short. 0 if the process has ended."""
+        with contextlib.suppress(OSError, IndexError):
+            return self._status_bytes("RssFile")
+        return 0
+
     def take_longest_s(self) -> float:
         """Return the longest turn since the last call."""
         longest_s, self._longest_s[0] = self._longest_s[0], 0.0
@@ -211,7 +217,7 @@ class Nodes:
                 if abs(node.busy_s() - before_s) < IDLE_SHARE * pause_s:
                     break
 
-    def take_faults(self) -> list[str]:
+    def take_faults(self, *, counts_code: bool = True) -> list[str]:
         """Return what has gone wrong at any node since the last call."""
         faults: list[str] = []
         bytes_max, self.peak_bytes = formula_bytes(self.memory_bytes), 0
@@ -219,7 +225,7 @@ class Nodes:
             faults += node.take_faults()
             if node.process.ended:
                 faults.append(f"{node.process.id} has exited")
-            peak_bytes = node.take_peak_bytes()
+            peak_bytes = node.take_peak_bytes() - (0 if counts_code else node.code_bytes())
             self.peak_bytes = max(self.peak_bytes, peak_bytes)
             if peak_bytes > bytes_max and not self._image:  # There, the kernel judges.
                 faults.append(f"{node.process.id} took {peak_bytes // MIB} MiB, above {bytes_max // MIB}")

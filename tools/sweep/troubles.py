@@ -1,7 +1,8 @@
 """`python -m tools.sweep.troubles` sends light requests to full nodes, at moments when each could hold much memory.
 
 Each row of `TROUBLES` has a cluster of its own. No node may exceed the formula, and the cache must keep its data.
-`--image` is as in `tools.sweep.crowd`.
+Without `--image`, the resident size less the code is judged. The formula leaves the code out, and a small node has no
+room to spare for it.
 """
 
 from __future__ import annotations
@@ -94,12 +95,11 @@ class Trouble(NamedTuple):
     """Yields what is wrong with the replies or the data."""
     value_bytes: int
     """The size of the values that fill the nodes before."""
-    flags: tuple[str, ...] = ()
 
 
 TROUBLES = (
-    Trouble("expired key in a group", 64, read_a_group_with_an_expired_key, 50_000, PATIENT),
-    Trouble("expired key in a group", 256, read_a_group_with_an_expired_key, 50_000, PATIENT),
+    Trouble("expired key in a group", 64, read_a_group_with_an_expired_key, 50_000),
+    Trouble("expired key in a group", 256, read_a_group_with_an_expired_key, 50_000),
     Trouble("hung peer", 64, write_beside_a_hung_peer, 1000),
 )
 
@@ -117,7 +117,7 @@ def trouble_problems(trouble: Trouble, image: str, tell: Callable[[str], object]
     """Start a cluster, run one row, and return what is wrong."""
     name = f"{trouble.name}, {trouble.memory_mib} MiB"
     with tempfile.TemporaryDirectory(prefix="zephyr-troubles-") as folder:
-        flags = ("--evict-after", "1h", *trouble.flags)
+        flags = ("--evict-after", "1h", *PATIENT)
         nodes = Nodes(Path(folder), memory_bytes=trouble.memory_mib * MIB, image=image, flags=flags)
         problems: list[str] = []
         try:
@@ -127,7 +127,8 @@ def trouble_problems(trouble: Trouble, image: str, tell: Callable[[str], object]
         except OSError as error:
             problems.append(f"a node has ended, perhaps killed for its memory: {error}")
         finally:
-            problems += [fault for fault in nodes.take_faults() if "member-dead" not in fault]  # The rows stop nodes.
+            faults = nodes.take_faults(counts_code=False)
+            problems += [fault for fault in faults if "member-dead" not in fault]  # The rows stop nodes.
             nodes.stop()
     tell(f"{nodes.peak_bytes // MIB} MiB  {name}")
     return [f"{name}: {text}" for text in problems]
