@@ -37,7 +37,7 @@ class _Call(CallFrame):
     def __init__(
         self, update: Waiter | None, message: ForwardUpdate, owner: NodeId, ring_version: RingVersion, deadline_s: float
     ) -> None:
-        super().__init__(update)
+        self.jobs = [update]
         self.messages = [message]
         """Empty once the call is sent."""
         self.owner = owner

@@ -222,8 +222,8 @@ class Accept(QuorumWrite):
         return QuorumWrite.call_bytes(self) + (0 if self.receipts is None else len(self.receipts.packed))
 
     def held_bytes(self) -> int:
-        """Count what the call holds. The request has no value of its own."""
-        return self.call_bytes()
+        """Count the receipts too. The request has no value of its own."""
+        return len(self.request.key) + len(self.record) + (0 if self.receipts is None else len(self.receipts.packed))
 
     def facts(self, now: Instant) -> WriteFacts:
         """Say whether the first acknowledgement has come."""
