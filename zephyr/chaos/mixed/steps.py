@@ -68,16 +68,17 @@ class Steps:
 
     def removal(self, type_name: str) -> Step:
         """Return a step that removes data."""
-        rng = self._rng
+        rng, pops = self._rng, self._values % 2 == 1
+        ends: list[Step] = [("lpop",), ("rpop",)] if pops else [("ltrim", "1"), ("ltrim", "3")]
         steps: dict[str, list[Step]] = {
             "": [("getdel",)],
-            "hash": [(name, field) for name in ("hdel", "hgetdel") for field in FIELDS],
+            "hash": [("hgetdel" if pops else "hdel", field) for field in FIELDS],
             "set": [("spop",), *(("srem", member) for member in self._added["set"])],
             "zset": [
                 ("zrem", rng.choice(RANKED)), ("zpop",), ("zpopmax",), ("zremrank", "1", "2"),
                 ("zremscore", "0", str(self._values)),
             ],
-            "list": [("ltrim", "1"), ("ltrim", "3"), ("lrem", rng.choice(self._added["list"])), ("lpop",), ("rpop",)],
+            "list": [*ends, ("lrem", rng.choice(self._added["list"]))],
         }  # fmt: skip
         return rng.choice(steps[type_name])
 

@@ -199,7 +199,7 @@ class Workload:
         yield from self._ask(key, (rng.choice(["set", "setnx"]), token, str(ttl_ms)))
         yield rng.uniform(0, ttl_ms / 1000)
         yield from self._ask(key, ("get",))
-        release, swap = rng.choice([("release", "swap"), _COMPARING]) if self._has_scripts else _COMPARING
+        release, swap = ("release", "swap") if self._has_scripts and self._calls % 2 else _COMPARING
         yield from self._ask(key, rng.choice([(release, token), (swap, token, self._steps.value())]))
 
     def _flush(self, prefix: str) -> Client:
