@@ -99,6 +99,15 @@ def test_previous_owners_that_have_never_been_in_sync_can_fail_requests(are_read
     assert bool(with_outage(documents.survey(), [])[1]) != are_ready
 
 
+def test_so_can_unconfirmed_owners_that_only_the_previous_ring_has():
+    documents = Documents(4)
+    documents.ring.update(step="switch", former=["n2", "n3", "n4"])
+    survey = documents.survey()
+    for member in ("n3", "n4"):
+        survey.rows[member]["in_ring"], survey.views[member]["unconfirmed_s"] = False, 5.0
+    assert with_outage(survey, [])[1] == "Some requests may fail until the ring has changed."
+
+
 def test_no_kind_of_finding_says_that_requests_work_while_they_fail():
     survey = stop(Documents(3), "n2", "n3").survey()
     for code in KINDS:

@@ -114,7 +114,8 @@ class _Owners:
         """
         survey = self._survey
         former = [item for item in survey.own["ring"]["former"] if item in survey.rows]
-        missing = [item for item in former if item in weak or self._is_absent(item) or self._is_doubtful(item)]
+        faults = (self._is_absent, self._is_unconfirmed, self._is_doubtful)
+        missing = [item for item in former if item in weak or any(has(item) for has in faults)]
         copying = [item for item in former if item not in missing and self._is_copying(item)]
         missing += copying if weak or missing else [item for item in copying if not survey.infos[item]["ready"]]
         has_lost_one = any(item not in former and item not in self._zones for item in survey.rows)
