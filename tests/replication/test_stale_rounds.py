@@ -147,7 +147,7 @@ def test_a_second_outage_restarts_the_check_for_both(first, second):
         second._replace(since_unix_ms=NOW_MS - 500, doubted_unix_ms=NOW_MS), RETURNED if has_lost_place else None
     )
     assert node.check.stage == ("first round" if has_lost_place else "only round")
-    assert node.request("b").since_unix_ms == SINCE_MS
+    assert node.request("b").since_unix_ms == SINCE_MS - (0 if has_lost_place else 2000)
     assert node.withheld.doubted_before == version_after(NOW_MS)
     node.calls, progress = late, node.transfers.progress
     node.hear(b=OUTDATED, c=OUTDATED)
@@ -176,7 +176,8 @@ def test_older_values_go_unchecked_from_the_slots_that_no_ring_gives_to_a_return
 @pytest.mark.parametrize("stage", ["only round", "first round", "last round"])
 def test_a_question_names_the_outage_and_only_the_last_waits_for_sync(stage, is_pause, kind):
     node = Checker().reach(stage, LOST._replace(is_pause=is_pause))
-    expected = AskForgotten(SINCE_MS, stage == "last round", "place kept" if stage == "only round" else kind)
+    since_ms = SINCE_MS - 2000 * (stage == "only round")
+    expected = AskForgotten(since_ms, stage == "last round", "place kept" if stage == "only round" else kind)
     assert [node.request(node_id) for node_id in node.calls] == [expected] * 2
 
 
