@@ -66,6 +66,8 @@ class Copies:
         self._owners: Collection[NodeId] = ()
         self._holders: set[NodeId] = set()
         """The nodes that have the write, in memory or in a file, whether their copies count or not."""
+        self._latecomers: set[NodeId] = set()
+        """Those that have got it after its acknowledgement."""
         self._saved: dict[NodeId, str] = {}
         """Those that have exited with it, and have not had it in memory since -> the stop in which they saved."""
         self._causes: dict[NodeId, Cause] = {}
@@ -91,12 +93,14 @@ class Copies:
 
     def see(self, nodes: Mapping[NodeId, Node]) -> None:
         """Note which of these nodes have got the write, or have it in memory again."""
+        is_late = bool(self._holders)
         for node_id, node in nodes.items():
             if node_id in self._saved and not node.swim.is_leaving and self._is_in_memory(node_id, node):
                 del self._saved[node_id]
                 self._causes.pop(node_id, None)
             if node_id not in self._holders and self._is_stored(node):
                 self._holders.add(node_id)
+                self._latecomers.update([node_id] * is_late)
                 self._causes.pop(node_id, None)
 
     def lose(self, node_id: NodeId, cause: Cause) -> None:
@@ -104,9 +108,12 @@ class Copies:
         if node_id in self.holders or (node_id in self._saved and self._causes[node_id]):
             self._causes[node_id], self._has_new_loss = self._causes.get(node_id, NO_CAUSE) | cause, True
 
-    def end(self, node_id: NodeId, stop: str | None) -> None:
-        """Take note of a process that has ended. `stop` is None without a new file, and empty if no record shows it."""
-        if stop is not None and node_id in self._holders:
+    def end(self, node_id: NodeId, stop: str | None, *, is_fetching: bool = False) -> None:
+        """Take note of a process that has ended. `stop` is None without a new file, and empty if no record shows it.
+
+        A node that still fetches the slot must save only what it has acknowledged, or had saved before.
+        """
+        if stop is not None and node_id in self._holders and not (is_fetching and node_id in self._latecomers):
             self._saved[node_id] = stop
         elif node_id not in self._saved:
             self._holders.discard(node_id)

@@ -208,8 +208,10 @@ class LossWatch:
         life.is_over, life.has_woken_alone, self._has_news = True, False, True
         if (cause := life.cause_at_end()) is not None:
             self._lose(node_id, cause, is_fatal=life.was_killed)
+        rebalancing = life.process.node.rebalancing
         for copies in self.copies.values():
-            copies.end(node_id, life.stop if life.has_saved else None)
+            is_fetching = rebalancing.owns(copies.slot) and not rebalancing.is_whole(copies.slot)
+            copies.end(node_id, life.stop if life.has_saved else None, is_fetching=is_fetching)
         for old in self._old_values.values():
             old.note_end(node_id)
 

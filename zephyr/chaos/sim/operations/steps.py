@@ -116,6 +116,7 @@ NAMED: Final = {
     "second-restart": "3 stop start:n1 start:n2 term-all",
     "restart-without-etcd": "3 stop etcd-stop start-all term-all",
     "stop-while-healing": "4 kill:n4 term-all@copy+",
+    "stop-after-a-second-loss": "4 kill:n1 term:n2@copy+ term-all@copy+",
     "away-node-starts-first": "3-no-etcd term:n1 term-all start:n1",
     "away-node-and-a-new-one": "3-no-etcd term:n3 stop start:n3 add",
     "crashed-sleeper": "3-no-etcd add pause:n2@switch term-all@switch+ kill:n2 start-all",
