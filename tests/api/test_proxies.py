@@ -68,6 +68,11 @@ async def behind(program: str, node_port: int, folder: Path, other_port: int | N
         await process.wait()
 
 
+def test_each_shared_zone_of_nginx_has_the_eight_pages_that_it_demands_even_of_64_kib():
+    sizes = re.findall(r"\bzone[= ]\w+[: ](\d+)([km])", (EXAMPLES / "nginx.conf").read_text())
+    assert min(int(number) * {"k": 1, "m": 1024}[unit] for number, unit in sizes) >= 8 * 64
+
+
 @pytest.mark.parametrize("program", ["nginx", "haproxy"])
 async def test_keys_and_entity_tags_survive_a_proxy(program, tmp_path):
     async with (
