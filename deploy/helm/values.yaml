@@ -42,7 +42,10 @@ readinessProbe: {periodSeconds: 2, timeoutSeconds: 5, failureThreshold: 3}
 service:
   type: ClusterIP  # Or NodePort or LoadBalancer, which need TLS.
   allowPlaintext: false  # Accepts those types without TLS.
-  annotations: {}
+  annotations: {}  # A LoadBalancer also gets the path for Azure's health probe, unless you set it here.
+  externalTrafficPolicy: ""  # With Local, most load balancers keep the clients' addresses.
+  loadBalancerSourceRanges: []
+  nodePort: null  # That of the HTTP port, or one for each name: {http: 30080, redis: 30379}. Default: Kubernetes chooses.
 
 # What a key's replicas are spread over: zone (Kubernetes 1.35 or later), machine or none.
 # The name of a zone or machine may have at most 64 characters.

@@ -8,7 +8,7 @@ import re
 import pytest
 import yaml
 
-from tests.support.deploy.chart import PLATFORM, environment_of, notes, pod_of, render
+from tests.support.deploy.chart import AZURE_PATH, PLATFORM, environment_of, notes, pod_of, render
 from tests.support.deploy.local_deployment import DEPLOY, run
 
 pytestmark = pytest.mark.kubernetes
@@ -109,7 +109,62 @@ def test_a_value_changes_one_timing_of_one_probe(probe):
 def test_only_the_service_for_clients_reaches_beyond_the_cluster(objects):
     types = {name: item["spec"].get("type") for name, item in objects.items() if item["kind"] == "Service"}
     assert types == {"Service/zephyr": "LoadBalancer", "Service/zephyr-nodes": None, "Service/zephyr-etcd": None}
-    assert objects["Service/zephyr"]["metadata"]["annotations"] == {"internal": "true"}
+    assert objects["Service/zephyr"]["metadata"]["annotations"] == {"internal": "true", AZURE_PATH: "/readyz"}
+
+
+def service_with(**values):
+    return render(json.dumps({"service": values}))["Service/zephyr"]
+
+
+def test_only_a_load_balancer_gets_the_path_for_azures_probe_and_the_users_own_wins():
+    assert "annotations" not in service_with(type="NodePort")["metadata"]
+    own = {AZURE_PATH: "/healthz"}
+    assert service_with(type="LoadBalancer", annotations=own)["metadata"]["annotations"] == own
+
+
+def test_the_services_options_stay_unset_until_they_are_chosen():
+    expected = service_with(type="LoadBalancer")["spec"]
+    assert expected.keys() == {"type", "selector", "ports"}
+    assert not list(paths_to("nodePort", expected))
+    chosen = {"externalTrafficPolicy": "Local", "loadBalancerSourceRanges": ["10.20.0.0/16"]}
+    http, redis, _cluster = expected["ports"]
+    http["nodePort"] = 30080
+    assert service_with(type="LoadBalancer", nodePort=30080, **chosen)["spec"] == expected | chosen
+    redis["nodePort"] = 30379
+    assert service_with(type="LoadBalancer", nodePort={"http": 30080, "redis": 30379})["spec"] == expected
+
+
+UNQUOTED = """
+commonLabels: {release: 1.10, quoted: "1.10"}
+podLabels: {account: 0471}
+podAnnotations: {scrape: no}
+nodeSelector: {spot: true, pool: 7}
+extraEnv: [{name: MODE, value: 0755}, {name: QUOTED, value: "0755"}, {name: EMPTY}]
+service: {annotations: {timeout: 4000000}}
+serviceAccount: {create: true, annotations: {project: 12}}
+etcd: {podAnnotations: {backup: off}}
+monitoring: {enabled: true, labels: {shard: 0}}
+"""
+
+
+def test_unquoted_numbers_and_booleans_become_texts_and_the_notes_show_each_result():
+    objects = render(UNQUOTED)
+    for name in (NODES, ETCD, TEST):
+        assert pod_of(objects[name])["nodeSelector"] == {"spot": "true", "pool": "7"}
+    warning = notes(UNQUOTED)[1].partition("WARNING: YAML")[2]
+    assert dict(re.findall(r'^  (\S+): "(.*)"$', warning, re.MULTILINE)) == {
+        "commonLabels.release": "1.1",
+        "podLabels.account": "313",
+        "podAnnotations.scrape": "false",
+        "nodeSelector.spot": "true",
+        "nodeSelector.pool": "7",
+        "extraEnv.MODE": "493",
+        "service.annotations.timeout": "4000000",
+        "serviceAccount.annotations.project": "12",
+        "etcd.podAnnotations.backup": "false",
+        "monitoring.labels.shard": "0",
+    }
+    assert "WARNING" not in notes('podLabels: {account: "0471", gone: null}')[1]
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ import shlex
 import pytest
 import yaml
 
-from tests.support.deploy.chart import PLATFORM
+from tests.support.deploy.chart import AZURE_PATH, PLATFORM
 from tests.support.deploy.control_plane import ControlPlane, Namespace
 from tests.support.deploy.local_deployment import DEPLOY, CommandFailedError
 from tests.support.waiting import block_until
@@ -213,6 +213,25 @@ def test_an_upgrade_changes_only_the_image_and_the_probes_and_leaves_etcd(
     assert_replaced_one_by_one(namespace, pods)
     namespace.run(*HELM, *upgrade.split())
     assert (objects_of(namespace), namespace.pods("zephyr-etcd-")) == (objects, etcd)
+
+
+@pytest.mark.parametrize("upgrade", ["--set=service.type=LoadBalancer", "--reuse-values"])
+def test_an_upgrade_gives_a_load_balancer_the_path_for_azures_probe_and_keeps_its_ports(plane, charts, upgrade):
+    namespace = Namespace(plane)
+    namespace.run("helm", "install", "zephyr", charts["0.9.0"], "--set=service.type=LoadBalancer")
+    expected = objects_of(namespace)
+    expected["Service/zephyr"]["annotations"][AZURE_PATH] = "/readyz"
+    expected["StatefulSet/zephyr"]["spec"]["template"]["spec"]["containers"][0]["image"] = f"zephyrcache:{__version__}"
+    namespace.run(*HELM, upgrade)
+    assert objects_of(namespace) == expected
+
+
+def test_the_api_server_takes_the_documented_options_of_a_load_balancer(plane):
+    namespace, [values] = Namespace(plane), examples("From beyond the cluster")
+    namespace.run(*HELM, "--values=-", "--set=service.nodePort.redis=30001,nodeSelector.spot=true", stdin=values)
+    service = namespace.get("services/zephyr")["spec"]
+    assert (service["externalTrafficPolicy"], service["loadBalancerSourceRanges"]) == ("Local", ["10.20.0.0/16"])
+    assert [port["name"] for port in service["ports"] if port["nodePort"] == 30001] == ["redis"]
 
 
 def test_a_new_etcd_is_safe_to_evict_and_an_older_one_once_it_is_told(plane, charts):

@@ -24,7 +24,10 @@ securityContext: {{ toJson .Values.podSecurityContext }}
 {{- with include "zephyr.serviceAccount" . }}
 serviceAccountName: {{ quote . }}
 {{- end }}
-{{- range $key, $value := pick .Values "imagePullSecrets" "nodeSelector" "tolerations" "priorityClassName" }}
+{{- with include "zephyr.texts" (list .Values.nodeSelector) }}
+nodeSelector: {{- . | nindent 2 }}
+{{- end }}
+{{- range $key, $value := pick .Values "imagePullSecrets" "tolerations" "priorityClassName" }}
 {{- if $value }}
 {{ $key }}: {{ toJson $value }}
 {{- end }}

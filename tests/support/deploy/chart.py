@@ -8,6 +8,7 @@ import yaml
 
 from tests.support.deploy.local_deployment import DEPLOY, run
 
+AZURE_PATH = "service.beta.kubernetes.io/azure-load-balancer-health-probe-request-path"
 PLATFORM = f"""
 image: {{digest: "sha256:{"ab" * 32}"}}
 commonLabels: {{team: shop}}
