@@ -157,7 +157,7 @@ async def test_a_member_that_cannot_serve_is_left_for_the_next_endpoint(closing,
 async def test_files_as_windows_saves_them_are_read(tmp_path, files, tls_etcd, closing):
     for name, encoding in zip(files, ("utf-8-sig", "utf-16", "utf-8"), strict=True):
         copy = tmp_path / f"{name}.txt"
-        copy.write_text((tmp_path / name).read_text() + "# für etcd\n", encoding, newline="\r\n")
+        copy.write_text((tmp_path / name).read_text().replace("\n", "\n  ") + "# für etcd\n", encoding, newline="\r\n")
         files[name] = str(copy)
     client = closing(Client(tls_etcd.endpoint, **files))
     await until(client.is_served)

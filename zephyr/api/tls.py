@@ -29,7 +29,7 @@ from zephyr.system.clock import monotonic_s
 from zephyr.system.pem import as_path, check_key, parse_certificates
 from zephyr.system.tls import HANDSHAKE_RECORD, TlsEngine
 from zephyr.telemetry.error_stats import CONNECTION, Sender
-from zephyr.text.readers import decode_text
+from zephyr.text.readers import decode_pem
 
 HANDSHAKES_MAX: Final = 1024
 """Limit of unfinished handshakes, each of which holds about 50 KiB. Beyond the limit, the oldest one is closed."""
@@ -67,7 +67,7 @@ class TlsCertificate(NamedTuple):
 
 def parse_certificate(chain: bytes, key: bytes) -> TlsCertificate:
     """Check and load a certificate chain and its key. Raises ConfigError or ValueError."""
-    chain, key = _tidy(chain), _tidy(key)
+    chain, key = decode_pem(chain), decode_pem(key)
     certificates = parse_certificates("the certificate file", chain)
     own, expiries = certificates[0], [int(item.not_valid_after_utc.timestamp()) for item in certificates]
     check_key("the key file", key, own, "the first certificate")
@@ -80,12 +80,6 @@ def parse_certificate(chain: bytes, key: bytes) -> TlsCertificate:
     except OSError as error:
         raise ConfigError(f"OpenSSL cannot use them: {error}") from None
     return TlsCertificate(context, f"{own.serial_number:X}", expiries[0], min(expiries))
-
-
-def _tidy(pem: bytes) -> bytes:
-    """Undo what editors and YAML do to a PEM file."""
-    text = decode_text(pem, errors="replace").encode("ascii", "ignore").replace(b"-" * 10, b"-----\n-----")
-    return b"".join(line.strip() + b"\n" for line in text.splitlines() if line.strip())
 
 
 def _explained(error: ssl.SSLError) -> str:

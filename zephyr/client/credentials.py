@@ -8,7 +8,7 @@ import ssl
 from pathlib import Path
 from typing import TypeAlias
 
-from zephyr.text.readers import FILE_BYTES_MAX, decode_text, unquoted
+from zephyr.text.readers import PEM_BYTES_MAX, decode_pem, unquoted
 
 Authorities: TypeAlias = str | os.PathLike[str] | ssl.SSLContext
 
@@ -45,8 +45,7 @@ def tls_context(ca: Authorities | None) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     try:
         with Path(path).expanduser().open("rb") as file:
-            text = decode_text(file.read(FILE_BYTES_MAX + 1), errors="replace")
-        context.load_verify_locations(cadata=text.encode("ascii", "ignore").decode())  # Comments need not be ASCII.
+            context.load_verify_locations(cadata=decode_pem(file.read(PEM_BYTES_MAX + 1)).decode())
     except (ssl.SSLError, ValueError):
         raise ValueError(f"the CA file {path} holds no PEM certificate") from None
     except (OSError, RuntimeError) as error:

@@ -18,11 +18,9 @@ from zephyr.config import Settings
 from zephyr.errors import ConfigError
 from zephyr.system.pem import check_key, parse_certificates
 from zephyr.system.tasks import in_thread
-from zephyr.text.readers import decode_text
+from zephyr.text.readers import PEM_BYTES_MAX, decode_pem
 
 RELOAD_PERIOD_S = 10.0
-FILE_BYTES_MAX = 4 << 20
-"""Limit of a PEM file. A bundle of all public authorities has about 220 KiB."""
 
 log: structlog.stdlib.BoundLogger = structlog.get_logger("zephyr")
 
@@ -96,14 +94,14 @@ def _read(flag: str, path: str | None) -> bytes | None:
         return None
     try:
         with Path(path).open("rb") as file:
-            text = decode_text(file.read(FILE_BYTES_MAX + 1), bytes_max=FILE_BYTES_MAX, errors="replace")
+            content = decode_pem(file.read(PEM_BYTES_MAX + 1))
     except OSError as error:
         raise ConfigError(f"{flag}: {path} cannot be read: {error.strerror}") from None
     except ValueError as error:
         raise ConfigError(f"{flag}: {path} cannot be read: {error}") from None
-    if not text:
+    if not content:
         raise ConfigError(f"{flag}: {path} is empty")
-    return text.encode()
+    return content
 
 
 def _checked_expiries(settings: Settings, pem: Pem) -> dict[str, float]:

@@ -21,6 +21,8 @@ VALUE_CHARACTERS_MAX = 300
 LIST_CHARACTERS_MAX = 1 << 16
 FILE_BYTES_MAX = 1 << 20
 """Largest settings file or key file."""
+PEM_BYTES_MAX = 4 << 20
+"""Largest PEM file. A bundle of all public authorities has about 220 KiB."""
 PORT_MAX = 65535
 
 
@@ -292,6 +294,17 @@ def decode_text(data: bytes, *, bytes_max: int = FILE_BYTES_MAX, errors: str = "
     if text is None or "\0" in text:
         raise UnclearError("it is not text in a known encoding: save it as UTF-8")
     return text.replace("\r\n", "\n").replace("\r", "\n")
+
+
+def decode_pem(data: bytes) -> bytes:
+    """Undo what editors and YAML do to a file of certificates or keys. All PEM files pass through here.
+
+    The result is what OpenSSL and gRPC expect: ASCII, without indentation or blank lines, and each marker on a line of
+    its own, even where files were joined without a last line feed.
+    """
+    text = decode_text(data, bytes_max=PEM_BYTES_MAX, errors="replace")
+    lines = text.encode("ascii", "ignore").replace(b"-" * 10, b"-----\n-----").splitlines()
+    return b"".join(line.strip() + b"\n" for line in lines if line.strip())
 
 
 def parse_base64(text: str, *, may_be_plain: bool = False) -> bytes:

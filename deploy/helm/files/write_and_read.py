@@ -9,6 +9,8 @@ import uuid
 from pathlib import Path
 
 from zephyr.client import Client, ClientError, UnreachableError
+from zephyr.client.credentials import tls_context
+from zephyr.errors import ConfigError
 from zephyr.protocol.tokens import Role, parse_tokens
 
 TIMEOUT_S = 30
@@ -17,7 +19,10 @@ TTL_S = 300
 
 def writing_token(path: Path) -> str:
     """Return the weakest token that may write. A user's own secret may have nothing but the nodes' file."""
-    writers = [line for line in parse_tokens(path.read_bytes()) if line.role >= Role.WRITE]
+    try:
+        writers = [line for line in parse_tokens(path.read_bytes()) if line.role >= Role.WRITE]
+    except ConfigError as error:
+        sys.exit(f"{path}: {error}")
     if not writers:
         sys.exit("no token has the role write or admin")
     return min(writers, key=lambda line: line.role).secret
@@ -25,11 +30,9 @@ def writing_token(path: Path) -> str:
 
 def trust_in(certificate: Path) -> ssl.SSLContext:
     """Trust the nodes' own certificate. A user's own may come without its CA, and without the Service's name."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context = tls_context(certificate) if certificate.exists() else ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
-    if certificate.exists():
-        context.load_verify_locations(certificate)
     return context
 
 
@@ -45,7 +48,7 @@ def main(secrets: Path) -> None:
             client.delete(key)
     except UnreachableError as error:
         sys.exit(f"{error}; check that a node is ready, and that networkPolicy.clients admits this pod")
-    except ClientError as error:
+    except (ClientError, ValueError) as error:
         sys.exit(str(error))
     sys.stdout.write(f"wrote, read and deleted a key at {url}\n")
 
