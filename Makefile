@@ -109,7 +109,7 @@ wheel: $(WHEEL_MADE)
 	@cat $<
 
 # The package zephyr_client is a copy of these files, so it cannot be editable. client/backend.py assembles it.
-CLIENT_SOURCES := $(wildcard client/*.* zephyr/client/*.py zephyr/client/_near/*.py zephyr/text/*.py) \
+CLIENT_SOURCES := $(wildcard client/*.* zephyr/client/*.py zephyr/client/*/*.py zephyr/text/*.py) \
 	zephyr/__init__.py zephyr/errors.py zephyr/system/clock.py
 $(INSTALLED)-client: $(CLIENT_SOURCES)
 	@deploy/create-venv.sh $(VENV) $(PYTHONS)

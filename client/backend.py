@@ -5,7 +5,7 @@ See docs/internals/decisions/client.md#standalone-package.
 Each hook assembles a plain setuptools project in a temporary folder, and lets setuptools build that. The source
 distribution is that project, so it needs neither this file nor the repository.
 
-    zephyr/client/*.py          zephyr_client/*.py, and likewise for the folder _near
+    zephyr/client/*.py          zephyr_client/*.py, and likewise for its folders
     zephyr/text/readers.py      zephyr_client/_shared/text/readers.py, and so on for all of SHARED
 """
 
@@ -29,8 +29,7 @@ _IMPORT = re.compile(r"^( *(?:from|import) )(zephyr\b[\w.]*)", re.MULTILINE)
 
 def lone_name(module: str) -> str:
     """Return the name that a module has in the lone client. Raises ValueError if it is no part of it."""
-    package, _, rest = module.removeprefix("zephyr.").partition(".")
-    if package == "client" and rest.partition(".")[0] != "copy":
+    if module.split(".")[1:2] == ["client"]:
         return module.replace(".", "_", 1)
     if module.removeprefix("zephyr.") in SHARED:
         return module.replace("zephyr.", "zephyr_client._shared.", 1)
@@ -40,8 +39,7 @@ def lone_name(module: str) -> str:
 def assemble(project: Path) -> None:
     """Write the project into an empty folder."""
     package = project / "zephyr_client"
-    sources = [*SERVER.glob("client/*.py"), *SERVER.glob("client/_near/*.py")]
-    files = {source: package / source.relative_to(SERVER / "client") for source in sources}
+    files = {source: package / source.relative_to(SERVER / "client") for source in SERVER.glob("client/**/*.py")}
     for path in (f"{name.replace('.', '/')}.py" for name in SHARED):
         files[SERVER / path] = package / "_shared" / path
     for source, target in files.items():

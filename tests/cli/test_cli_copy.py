@@ -8,8 +8,8 @@ from unittest.mock import Mock
 import pytest
 
 from tests.support.cli.scripted_node import refused, run
-from zephyr.client.copy.urls import split_sides
-from zephyr.client.copy.values import ListedKey
+from zephyr.cli.copying.urls import split_sides
+from zephyr.cli.copying.values import ListedKey
 
 copy = importlib.import_module("zephyr.cli.copy")
 

@@ -5,6 +5,7 @@ one line on stderr. The end of this file registers the commands. Most modules ar
 
     values, keys, key_arguments, databases      commands on keys, and how keys are printed and parsed
     operators                                   `views`, `events`, `certificate`, `evict` and `drain`
+    copy_reports, copying                       what `copy` prints, and how it copies
     faults, obsolete                            `chaos run` and `chaos list`; `views release`
     settings, settings_file, environment        the sources of a node's settings
     service_links                               variables of Kubernetes and Docker that only look like settings

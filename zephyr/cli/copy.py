@@ -1,4 +1,4 @@
-"""`zephyr copy`: the options of `zephyr.client.copy`. `copy_reports` prints what it finds."""
+"""`zephyr copy`: the options of `zephyr.cli.copying`. `copy_reports` prints what it finds."""
 
 from __future__ import annotations
 
@@ -30,11 +30,11 @@ from zephyr.system.clock import monotonic_s
 from zephyr.text.readers import unquoted
 
 if TYPE_CHECKING:
-    from zephyr.client.copy import KeyResult
-    from zephyr.client.copy.comparison import KeyComparison
-    from zephyr.client.copy.servers import Servers
-    from zephyr.client.copy.urls import RedisUrl
-    from zephyr.client.copy.values import CopySource, CopyTarget, Warn
+    from zephyr.cli.copying import KeyResult
+    from zephyr.cli.copying.comparison import KeyComparison
+    from zephyr.cli.copying.servers import Servers
+    from zephyr.cli.copying.urls import RedisUrl
+    from zephyr.cli.copying.values import CopySource, CopyTarget, Warn
 
 RETRIES = 30
 WAIT_MAX_S = 60.0
@@ -50,7 +50,7 @@ class _Urls(NamedTuple):
 
 
 def _parse_urls(_context: click.Context, parameter: click.Parameter, text: str) -> _Urls:
-    from zephyr.client.copy.urls import split_sides  # noqa: PLC0415  # slow
+    from zephyr.cli.copying.urls import split_sides  # noqa: PLC0415  # slow
 
     option = parameter.opts[0]
     try:
@@ -108,8 +108,8 @@ def copy(
 
     The exit code is 1 if keys are left out: other types, such as streams, or keys that the target refused.
     """
-    from zephyr.client.copy import copy_keys  # noqa: PLC0415  # slow
-    from zephyr.client.copy.comparison import compare_keys  # noqa: PLC0415
+    from zephyr.cli.copying import copy_keys  # noqa: PLC0415  # slow
+    from zephyr.cli.copying.comparison import compare_keys  # noqa: PLC0415
 
     if set(source_urls.http) & set(target_urls.http) and not target_urls.redis:
         raise click.UsageError("--from and --to name the same node.")
@@ -143,9 +143,9 @@ def _dry_run(
     source: CopySource, target: CopyTarget, prefix: bytes, concurrency: int
 ) -> tuple[DryRunReport, Generator[KeyResult, None, None]]:
     """Check the commands first, before the reading of keys adds to the source's statistics."""
-    from zephyr.client.copy.dry_run import check_commands, check_keys  # noqa: PLC0415  # slow
-    from zephyr.client.copy.values import SkippedError  # noqa: PLC0415
-    from zephyr.client.copy.walk import check_sides  # noqa: PLC0415
+    from zephyr.cli.copying.dry_run import check_commands, check_keys  # noqa: PLC0415  # slow
+    from zephyr.cli.copying.values import SkippedError  # noqa: PLC0415
+    from zephyr.cli.copying.walk import check_sides  # noqa: PLC0415
 
     check_sides(source, target)
     try:
@@ -157,10 +157,10 @@ def _dry_run(
 
 def _open(stack: contextlib.ExitStack, urls: _Urls, token: str, timeout_s: float, warn: Warn) -> CopyTarget:
     """Return one side of the copy. It connects when it is first used."""
+    from zephyr.cli.copying.cluster import ZephyrCluster  # noqa: PLC0415
+    from zephyr.cli.copying.redis_target import RedisTarget  # noqa: PLC0415
+    from zephyr.cli.copying.servers import Servers  # noqa: PLC0415
     from zephyr.client import Client  # noqa: PLC0415  # slow
-    from zephyr.client.copy.cluster import ZephyrCluster  # noqa: PLC0415
-    from zephyr.client.copy.redis_target import RedisTarget  # noqa: PLC0415
-    from zephyr.client.copy.servers import Servers  # noqa: PLC0415
 
     _, ca = credentials()
 

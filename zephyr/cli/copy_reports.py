@@ -14,10 +14,10 @@ from zephyr.cli.output import print_json, print_message, print_table, print_warn
 from zephyr.config import SHORT_KEY_BYTES_MAX
 
 if TYPE_CHECKING:
-    from zephyr.client.copy import KeyResult
-    from zephyr.client.copy.comparison import KeyComparison
-    from zephyr.client.copy.dry_run import CommandResult
-    from zephyr.client.copy.values import ListedKey
+    from zephyr.cli.copying import KeyResult
+    from zephyr.cli.copying.comparison import KeyComparison
+    from zephyr.cli.copying.dry_run import CommandResult
+    from zephyr.cli.copying.values import ListedKey
 
 KEYS_SHOWN = 20
 """Limit of the keys that are named for each kind of difference, and for each reason."""

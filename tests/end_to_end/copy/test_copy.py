@@ -11,8 +11,8 @@ import redis
 from tests.support.cli.scripted_node import StandIn, refused, run
 from tests.support.waiting import NEVER_S, WAIT_MAX_S, until
 from tools import releases
+from zephyr.cli.copying import comparison
 from zephyr.client import Client
-from zephyr.client.copy import comparison
 from zephyr.client.operations import key_path
 
 

@@ -10,7 +10,7 @@ from tests.support.cli.scripted_node import refused
 from tests.support.processes import copy_servers
 from tests.support.processes.copy_servers import ADDERS, TTL_S, add, client, dump, fill, redis_node, user_url
 from zephyr.cli import copy_reports
-from zephyr.client.copy import comparison, redis_source
+from zephyr.cli.copying import comparison, redis_source
 
 pytestmark = pytest.mark.skipif(not shutil.which("redis-server"), reason="needs redis-server")
 ports, old, back, ours = copy_servers.ports, copy_servers.old, copy_servers.back, copy_servers.ours

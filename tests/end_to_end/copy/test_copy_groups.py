@@ -7,8 +7,8 @@ import pytest
 
 from tests.support.processes import copy_servers
 from tests.support.processes.copy_servers import ADDERS, TTL_S, add, client, dump, redis_node, redis_server
-from zephyr.client.copy import limits
-from zephyr.client.copy.cluster import ZephyrCluster
+from zephyr.cli.copying import limits
+from zephyr.cli.copying.cluster import ZephyrCluster
 
 pytestmark = pytest.mark.skipif(not shutil.which("redis-server"), reason="needs redis-server")
 ports, old, back, ours = copy_servers.ports, copy_servers.old, copy_servers.back, copy_servers.ours

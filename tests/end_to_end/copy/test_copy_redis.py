@@ -13,9 +13,9 @@ from tests.support.clients.client_secrets import ANY_SECRET, SECRETS, WRONG, Cli
 from tests.support.processes import copy_servers, lone_process
 from tests.support.processes.copy_servers import ADDERS, TTL_S, add, client, contents, dump, fill, redis_server
 from tests.support.waiting import WAIT_MAX_S, block_until
+from zephyr.cli.copying import redis_source, redis_target
+from zephyr.cli.copying.values import Value
 from zephyr.client import Client
-from zephyr.client.copy import redis_source, redis_target
-from zephyr.client.copy.values import Value
 from zephyr.local.etcd import free_port
 
 pytestmark = pytest.mark.skipif(not shutil.which("redis-server"), reason="needs redis-server")

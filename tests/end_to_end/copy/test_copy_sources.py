@@ -14,8 +14,8 @@ from tests.support.clients.client_secrets import ANY_SECRET, ClientSecrets
 from tests.support.processes import copy_servers
 from tests.support.processes.copy_servers import ADDERS, add, client, contents, dump, fill, redis_server, user_url
 from tests.support.waiting import block_until
-from zephyr.client.copy.resp import ErrorReply, RespConnection
-from zephyr.client.copy.urls import split_sides
+from zephyr.cli.copying.resp import ErrorReply, RespConnection
+from zephyr.cli.copying.urls import split_sides
 from zephyr.local.etcd import free_port
 from zephyr.ring.slots import key_slot
 
@@ -258,7 +258,7 @@ def test_a_half_moved_slot_of_the_source_is_copied_whole(half_moved, ours, copy,
     moved = fill_slot(cluster)
     expected = contents(cluster)
     move("{a} paged", *moved)
-    monkeypatch.setattr(sys.modules["zephyr.client.copy.redis_source"], "AT_ONCE_MEMBERS_MAX", 100)
+    monkeypatch.setattr(sys.modules["zephyr.cli.copying.redis_source"], "AT_ONCE_MEMBERS_MAX", 100)
     for url in (port, user_url(port, "+@all", "-@dangerous", peers=peers)):
         code, out, err = copy(url, ours, "--overwrite")
         assert (code, out.split()[0], err, dump(ours)) == (0, b"%d" % len(expected), "", expected)

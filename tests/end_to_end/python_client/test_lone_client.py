@@ -151,7 +151,7 @@ def test_the_assembled_client_imports_only_itself_and_the_standard_library(lone_
     assert output.startswith(f"{zephyr.__version__} AsyncClient needs aiohttp")
 
 
-@pytest.mark.parametrize("module", ["zephyr", "zephyr.config", "zephyr.client.copy", "zephyr.client.copy.urls"])
+@pytest.mark.parametrize("module", ["zephyr", "zephyr.config", "zephyr.cli.copying"])
 def test_an_import_from_the_server_stops_the_build(module):
     with pytest.raises(ValueError, match=f"imports {module}, which is not among SHARED"):
         runpy.run_path(ROOT / "client/backend.py")["lone_name"](module)

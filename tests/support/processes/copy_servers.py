@@ -10,7 +10,7 @@ import redis
 from tests.support.cli.scripted_node import run
 from tests.support.clients.client_secrets import ANY_SECRET
 from tests.support.waiting import NEVER_S, WAIT_MAX_S, block_until
-from zephyr.client.copy import comparison, redis_source, redis_target
+from zephyr.cli.copying import comparison, redis_source, redis_target
 from zephyr.local.cluster import LocalCluster
 from zephyr.local.etcd import free_port
 from zephyr.local.process import on_loopback

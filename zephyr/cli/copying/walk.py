@@ -8,7 +8,7 @@ from collections.abc import Callable, Generator, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import TypeVar
 
-from zephyr.client.copy.values import SCRATCH_PREFIX, ChangedError, CopySource, CopyTarget, ListedKey
+from zephyr.cli.copying.values import SCRATCH_PREFIX, ChangedError, CopySource, CopyTarget, ListedKey
 from zephyr.client.errors import ClientError
 
 ATTEMPTS_MAX = 3

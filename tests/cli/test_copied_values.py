@@ -9,14 +9,14 @@ import pytest
 
 from tests.support.resp.wire import serving
 from tests.support.waiting import WAIT_MAX_S
+from zephyr.cli.copying.cluster import ZephyrCluster
+from zephyr.cli.copying.link import RedisLink
+from zephyr.cli.copying.redis_target import RedisTarget
+from zephyr.cli.copying.resp import ErrorReply, RespConnection
+from zephyr.cli.copying.servers import Servers
+from zephyr.cli.copying.urls import RedisUrl
+from zephyr.cli.copying.values import LIST, ChangedError, Value
 from zephyr.client import AccessDeniedError, Client
-from zephyr.client.copy.cluster import ZephyrCluster
-from zephyr.client.copy.link import RedisLink
-from zephyr.client.copy.redis_target import RedisTarget
-from zephyr.client.copy.resp import ErrorReply, RespConnection
-from zephyr.client.copy.servers import Servers
-from zephyr.client.copy.urls import RedisUrl
-from zephyr.client.copy.values import LIST, ChangedError, Value
 from zephyr.text.readers import parse_address
 
 FORMS = pytest.mark.parametrize("form", ["by HTTP", "string", "small list", "paged list"])
@@ -26,16 +26,16 @@ FORMS = pytest.mark.parametrize("form", ["by HTTP", "string", "small list", "pag
 def clock(monkeypatch):
     clock = SimpleNamespace(now_s=1000.0)
     for module in ("cluster", "redis_source", "values"):
-        monkeypatch.setattr(f"zephyr.client.copy.{module}.monotonic_s", lambda: clock.now_s)
+        monkeypatch.setattr(f"zephyr.cli.copying.{module}.monotonic_s", lambda: clock.now_s)
     return clock
 
 
 @pytest.fixture
 async def node(monkeypatch):
     """Yield both ports as sides of a copy, and the connection of an application. A page has two items."""
-    monkeypatch.setattr("zephyr.client.copy.redis_source.PAGE_LIST_ITEMS", 2)
-    monkeypatch.setattr("zephyr.client.copy.redis_target.PAGE_BYTES", 110)
-    monkeypatch.setattr("zephyr.client.copy.redis_target._tags", lambda: defaultdict(bytes))  # One node has all slots.
+    monkeypatch.setattr("zephyr.cli.copying.redis_source.PAGE_LIST_ITEMS", 2)
+    monkeypatch.setattr("zephyr.cli.copying.redis_target.PAGE_BYTES", 110)
+    monkeypatch.setattr("zephyr.cli.copying.redis_target._tags", lambda: defaultdict(bytes))  # One node has all slots.
     async with serving() as served:
         url = RedisUrl(*parse_address(served.api.bound_address), is_tls=False)
         servers = Servers([url], "", "", WAIT_MAX_S, WAIT_MAX_S, warn=pytest.fail, trusts_system=False)

@@ -7,10 +7,10 @@ from collections.abc import Generator
 from functools import cache, partial
 from typing import Literal, NamedTuple
 
-from zephyr.client.copy import KeyResult, copy_key
-from zephyr.client.copy.limits import SCRIPT_COMMANDS
-from zephyr.client.copy.values import CopySource, CopyTarget, SkippedError, Value, Written
-from zephyr.client.copy.walk import each_key
+from zephyr.cli.copying import KeyResult, copy_key
+from zephyr.cli.copying.limits import SCRIPT_COMMANDS
+from zephyr.cli.copying.values import CopySource, CopyTarget, SkippedError, Value, Written
+from zephyr.cli.copying.walk import each_key
 from zephyr.redis.missing import why_missing
 
 _OF_TOOLS = re.compile(

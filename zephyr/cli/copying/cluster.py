@@ -14,12 +14,11 @@ from functools import cache, cached_property
 from typing import Any
 from urllib.parse import quote, unquote_to_bytes, urlencode
 
-from zephyr.client.blocking import Client
-from zephyr.client.copy.limits import check_key, check_value, is_valid_key
-from zephyr.client.copy.redis_target import RedisTarget
-from zephyr.client.copy.servers import Servers
-from zephyr.client.copy.urls import RedisUrl
-from zephyr.client.copy.values import (
+from zephyr.cli.copying.limits import check_key, check_value, is_valid_key
+from zephyr.cli.copying.redis_target import RedisTarget
+from zephyr.cli.copying.servers import Servers
+from zephyr.cli.copying.urls import RedisUrl
+from zephyr.cli.copying.values import (
     DatabaseSkippedError,
     ListedKey,
     RefusedKeyError,
@@ -29,6 +28,7 @@ from zephyr.client.copy.values import (
     Warn,
     Written,
 )
+from zephyr.client.blocking import Client
 from zephyr.client.errors import ClientError, UnavailableError, UnreachableError
 from zephyr.client.messages import Response, is_miss
 from zephyr.client.operations import PAGE_KEYS_MAX, key_path

@@ -13,11 +13,11 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Any
 
-from zephyr.client.copy.limits import is_valid_key, port_key_bytes_max
-from zephyr.client.copy.link import Address, RedisLink, info_fields
-from zephyr.client.copy.resp import Command, ErrorReply
-from zephyr.client.copy.servers import Servers
-from zephyr.client.copy.values import (
+from zephyr.cli.copying.limits import is_valid_key, port_key_bytes_max
+from zephyr.cli.copying.link import Address, RedisLink, info_fields
+from zephyr.cli.copying.resp import Command, ErrorReply
+from zephyr.cli.copying.servers import Servers
+from zephyr.cli.copying.values import (
     KINDS,
     LIST,
     SORTED_SET,

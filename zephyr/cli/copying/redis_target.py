@@ -18,12 +18,12 @@ from collections.abc import Iterable, Iterator
 from functools import cache, partial
 from itertools import chain, count
 
-from zephyr.client.copy.limits import Limits
-from zephyr.client.copy.link import RedisLink
-from zephyr.client.copy.redis_source import RedisSource
-from zephyr.client.copy.resp import Command
-from zephyr.client.copy.servers import Servers
-from zephyr.client.copy.values import SCRATCH_PREFIX, ChangedError, CollectionCommands, Item, Value, Written
+from zephyr.cli.copying.limits import Limits
+from zephyr.cli.copying.link import RedisLink
+from zephyr.cli.copying.redis_source import RedisSource
+from zephyr.cli.copying.resp import Command
+from zephyr.cli.copying.servers import Servers
+from zephyr.cli.copying.values import SCRATCH_PREFIX, ChangedError, CollectionCommands, Item, Value, Written
 from zephyr.config import SLOTS
 from zephyr.errors import ZephyrError
 from zephyr.protocol.keys import group_name, in_database, is_atomic, is_group

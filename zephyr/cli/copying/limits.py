@@ -6,9 +6,9 @@ import threading
 from collections.abc import Iterable, Mapping
 from functools import cached_property
 
-from zephyr.client.copy.resp import STRING_BYTES_MAX, ErrorReply
-from zephyr.client.copy.servers import Servers
-from zephyr.client.copy.values import (
+from zephyr.cli.copying.resp import STRING_BYTES_MAX, ErrorReply
+from zephyr.cli.copying.servers import Servers
+from zephyr.cli.copying.values import (
     KINDS,
     LIST,
     SCRATCH_PREFIX,

@@ -7,9 +7,9 @@ import secrets
 from collections.abc import Sequence
 from typing import Any, TypeAlias
 
-from zephyr.client.copy.resp import Command, ErrorReply, RespConnection
-from zephyr.client.copy.urls import RedisUrl
-from zephyr.client.copy.values import ChangedError, DatabaseSkippedError, RefusedKeyError
+from zephyr.cli.copying.resp import Command, ErrorReply, RespConnection
+from zephyr.cli.copying.urls import RedisUrl
+from zephyr.cli.copying.values import ChangedError, DatabaseSkippedError, RefusedKeyError
 from zephyr.client.errors import AccessDeniedError, ClientError
 from zephyr.protocol.versions import UPGRADE_ADVICE
 

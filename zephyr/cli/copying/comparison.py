@@ -13,7 +13,7 @@ from functools import partial
 from hashlib import blake2b
 from typing import Literal, NamedTuple, TypeAlias
 
-from zephyr.client.copy.values import (
+from zephyr.cli.copying.values import (
     LIST,
     SORTED_SET,
     CopySource,
@@ -24,7 +24,7 @@ from zephyr.client.copy.values import (
     SkippedError,
     Value,
 )
-from zephyr.client.copy.walk import check_sides, each_key, target_database, until_unchanged
+from zephyr.cli.copying.walk import check_sides, each_key, target_database, until_unchanged
 from zephyr.system.clock import monotonic_s
 
 EXPIRY_SLACK_S = 3.0

@@ -18,8 +18,8 @@ from collections.abc import Callable, Generator
 from functools import partial
 from typing import Literal, NamedTuple
 
-from zephyr.client.copy.comparison import KeyComparison, compare_key
-from zephyr.client.copy.values import (
+from zephyr.cli.copying.comparison import KeyComparison, compare_key
+from zephyr.cli.copying.values import (
     CopySource,
     CopyTarget,
     DatabaseSkippedError,
@@ -29,7 +29,7 @@ from zephyr.client.copy.values import (
     Value,
     Written,
 )
-from zephyr.client.copy.walk import check_sides, each_key, target_database, until_unchanged
+from zephyr.cli.copying.walk import check_sides, each_key, target_database, until_unchanged
 from zephyr.client.errors import ClientError
 from zephyr.protocol.keys import ORDINARY_DATABASES, is_atomic
 

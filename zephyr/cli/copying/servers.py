@@ -20,10 +20,10 @@ from collections.abc import Callable, Sequence
 from functools import cached_property
 from typing import TypeVar
 
-from zephyr.client.copy.link import Address, HalfMovedError, RedisLink, TransientError
-from zephyr.client.copy.resp import NotRespError, RespConnection
-from zephyr.client.copy.urls import RedisUrl
-from zephyr.client.copy.values import RefusedKeyError, ServerIdentity, Warn
+from zephyr.cli.copying.link import Address, HalfMovedError, RedisLink, TransientError
+from zephyr.cli.copying.resp import NotRespError, RespConnection
+from zephyr.cli.copying.urls import RedisUrl
+from zephyr.cli.copying.values import RefusedKeyError, ServerIdentity, Warn
 from zephyr.client.errors import ClientError, UnavailableError, UnreachableError
 from zephyr.config import SLOTS
 from zephyr.ring.slots import key_slot
