@@ -7,7 +7,7 @@ from zephyr.cli import values
 from zephyr.cli.copy import copy
 from zephyr.cli.output import CliError
 from zephyr.client import AsyncClient, Client, testing
-from zephyr.client._django_settings import shared_client
+from zephyr.client.django._settings import shared_client
 
 URL = "http://127.0.0.1:1"
 

@@ -29,9 +29,9 @@ from zephyr.client import (
     UnavailableError,
     UnreachableError,
 )
-from zephyr.client import _django_settings as django_settings
-from zephyr.client._django_keys import Pattern
 from zephyr.client.django import ZephyrCache
+from zephyr.client.django import _settings as django_settings
+from zephyr.client.django._keys import Pattern
 from zephyr.client.operations import Operations
 from zephyr.client.testing import redirect
 from zephyr.redis.globs import Glob

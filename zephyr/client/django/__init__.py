@@ -1,9 +1,5 @@
 """A cache backend for Django (docs/web-application.md#django). Nothing else in the client imports Django.
 
-Keys and values are stored as Django's own Redis backend stores them, so the two can share a cluster: an integer of
-64 bits as its digits, which a node can increment, and all else as a pickle. A pickle that the cluster refuses as too
-large is compressed into another pickle, which unpacks itself, so that any backend still reads it.
-
 Every stored key begins with `KEY_PREFIX` and a colon, whatever the key function returns. That prefix is what `clear`
 removes, and what a near cache follows.
 
@@ -15,8 +11,6 @@ from __future__ import annotations
 
 import logging
 import operator
-import pickle
-import zlib
 from collections.abc import Callable, Container, Coroutine, Iterable, Iterator, Mapping
 from datetime import timedelta
 from functools import partial
@@ -29,11 +23,12 @@ from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache, default_
 from django.core.exceptions import ImproperlyConfigured, SynchronousOnlyOperation
 from django.utils.module_loading import import_string
 
-from zephyr.client._django_keys import PREFIX_BYTES_MAX, Pattern, is_shortened, prefix_of, stored_name, to_bytes
-from zephyr.client._django_settings import shared_client
-from zephyr.client._django_tolerance import TOO_LARGE, Tolerance
 from zephyr.client._near.process import Computation
 from zephyr.client._policy import DURATION_MAX_S, DURATION_MIN_S
+from zephyr.client.django._keys import PREFIX_BYTES_MAX, Pattern, is_shortened, prefix_of, stored_name, to_bytes
+from zephyr.client.django._settings import shared_client
+from zephyr.client.django._tolerance import Tolerance
+from zephyr.client.django._values import COUNTERS, TOO_LARGE, compressing, decoded, encoded, fits
 from zephyr.client.errors import ConditionFailedError, OutcomeUnknownError, RejectedError, UnavailableError
 from zephyr.client.failover import Result
 from zephyr.client.locks import SLEEP_S, Lock
@@ -42,7 +37,6 @@ from zephyr.client.operations import BATCH_OPERATIONS_MAX
 
 __all__ = ["ZephyrCache"]
 
-COUNTERS = range(-(1 << 63), 1 << 63)
 NOT_A_COUNTER = 409
 OLDER_CLUSTER = 400
 """How a cluster before 0.9 refuses to flush a prefix outside database 0."""
@@ -50,7 +44,7 @@ COLLECTIONS: tuple[type, ...] = (list, tuple, set, frozenset, dict, type({}.keys
 """What can be read on the event loop, and twice, unlike a queryset or a generator."""
 _MISSING = object()
 
-log = logging.getLogger(__package__)
+log = logging.getLogger(__name__.partition(".django")[0])
 
 
 def _in_thread(name: str) -> Callable[..., Coroutine[Any, Any, Any]]:
@@ -98,7 +92,7 @@ class ZephyrCache(BaseCache):  # type: ignore[misc]  # Django has no types
     def get(self, key: str, default: Any = None, version: Any = None) -> Any:
         """Return a value, or `default` if the key is missing."""
         data = self._body(self._stored_key(key, version))
-        return default if data is None else _decoded(data)
+        return default if data is None else decoded(data)
 
     def get_many(self, keys: Iterable[str], version: Any = None) -> dict[str, Any]:
         """Return the values of those keys that exist."""
@@ -107,7 +101,7 @@ class ZephyrCache(BaseCache):  # type: ignore[misc]  # Django has no types
         if not names:
             return {}
         found: dict[bytes, bytes] = self._read(names[0], lambda: self._client.get_many(names), {})
-        return {key: _decoded(found[name]) for key, name in stored.items() if name in found}
+        return {key: decoded(found[name]) for key, name in stored.items() if name in found}
 
     def has_key(self, key: str, version: Any = None) -> bool:
         """Return whether a key exists."""
@@ -140,19 +134,19 @@ class ZephyrCache(BaseCache):  # type: ignore[misc]  # Django has no types
 
     def _get_exactly(self, key: str, default: Any, version: Any) -> Any:
         entry = self._client.get_entry(self._stored_key(key, version))
-        return default if entry is None else _decoded(entry.value)
+        return default if entry is None else decoded(entry.value)
 
     # --- writing ------------------------------------------------------------------------------------
 
     def set(self, key: str, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: Any = None) -> None:
         """Store a value. If it is too large even when compressed, delete the old one and raise RejectedError."""
-        name, data, ttl = self._stored_key(key, version), _encoded(value), self.get_backend_timeout(timeout)
+        name, data, ttl = self._stored_key(key, version), encoded(value), self.get_backend_timeout(timeout)
         self._attempt(partial(self._put, name, data, ttl), None)
 
     def set_many(self, data: Mapping[str, Any], timeout: Any = DEFAULT_TIMEOUT, version: Any = None) -> list[str]:
         """Store several values. Return the keys of those that are too large, whose old values are deleted."""
         stored = {key: self._stored_key(key, version) for key in data}
-        values = {stored[key]: _encoded(value) for key, value in data.items()}
+        values = {stored[key]: encoded(value) for key, value in data.items()}
         ttl = self.get_backend_timeout(timeout)
         refused: Container[bytes] = self._attempt(lambda: self._put_many(values, ttl), values)
         return [key for key, name in stored.items() if name in refused]
@@ -162,16 +156,16 @@ class ZephyrCache(BaseCache):  # type: ignore[misc]  # Django has no types
         if ttl == 0:
             self._client.delete_many(values)
             return ()
-        if _fits(partial(self._client.set_many, values, ttl=ttl)):
+        if fits(partial(self._client.set_many, values, ttl=ttl)):
             return ()
-        return {name for name, data in values.items() if not _fits(partial(self._put, name, data, ttl))}
+        return {name for name, data in values.items() if not fits(partial(self._put, name, data, ttl))}
 
     def _put(self, name: bytes, data: bytes, ttl: float | None) -> None:
         if ttl == 0:
             self._client.delete(name)
             return
         try:
-            _compressing(partial(self._client.set, name, ttl=ttl), data)
+            compressing(partial(self._client.set, name, ttl=ttl), data)
         except RejectedError as error:
             if error.status not in TOO_LARGE:
                 raise
@@ -181,10 +175,10 @@ class ZephyrCache(BaseCache):  # type: ignore[misc]  # Django has no types
 
     def add(self, key: str, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: Any = None) -> bool:
         """Store a value unless the key exists. Return whether it was stored. Only one of several callers can win."""
-        name, data = self._stored_key(key, version), _encoded(value)
+        name, data = self._stored_key(key, version), encoded(value)
         if (ttl := self.get_backend_timeout(timeout)) == 0:
             return self._client.get_entry(name) is None
-        return _compressing(partial(self._client.add, name, ttl=ttl), data) is not None
+        return compressing(partial(self._client.add, name, ttl=ttl), data) is not None
 
     def touch(self, key: str, timeout: Any = DEFAULT_TIMEOUT, version: Any = None) -> bool:
         """Give a value a new timeout. Return whether the key exists."""
@@ -352,7 +346,7 @@ class ZephyrCache(BaseCache):  # type: ignore[misc]  # Django has no types
         thread_local: bool = True,
     ) -> Lock:
         """Return a lock on a key of this alias."""
-        from zephyr.client._django_lock import DjangoLock  # noqa: PLC0415  # it imports redis-py
+        from zephyr.client.django._lock import DjangoLock  # noqa: PLC0415  # it imports redis-py
 
         waiting: dict[str, Any] = {"sleep": sleep, "blocking": blocking, "blocking_timeout": blocking_timeout}
         return DjangoLock(self._client, self._stored_key(key, version), timeout, thread_local=thread_local, **waiting)
@@ -391,7 +385,7 @@ class ZephyrCache(BaseCache):  # type: ignore[misc]  # Django has no types
     def _from_copies(self, keys: Iterable[str], version: Any, operation: str = "get") -> dict[str, Any] | None:
         if (bodies := self._copies(keys, version, operation)) is not None:
             try:  # `suppress` would slow a near hit down.
-                return {key: _decoded(body) for key, body in bodies.items()}
+                return {key: decoded(body) for key, body in bodies.items()}
             except SynchronousOnlyOperation:  # Unpickling has queried the database.
                 return None
         return None
@@ -429,48 +423,5 @@ class ZephyrCache(BaseCache):  # type: ignore[misc]  # Django has no types
         return call() if self._tolerance is None else self._tolerance.attempt(call, substitute)
 
 
-class _Call:
-    """Is unpickled as the result of a call. Unpickling needs only the function, and not this class."""
-
-    def __init__(self, function: Callable[[bytes], object], argument: object) -> None:
-        self._call = function, (argument,)
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        return self._call
-
-
-def _compressing(write: Callable[[bytes], Result], data: bytes) -> Result:
-    """Write a value. If the cluster refuses it as too large, try once more with a compressed one."""
-    try:
-        return write(data)
-    except RejectedError as error:
-        if error.status not in TOO_LARGE:
-            raise
-        packed = _encoded(_Call(pickle.loads, _Call(zlib.decompress, zlib.compress(data))))
-        if len(packed) >= len(data):
-            raise
-    return write(packed)
-
-
-def _encoded(value: object) -> bytes:
-    """A bool or an enum is an instance of int too, but must come back as it was."""
-    return b"%d" % value if type(value) is int and value in COUNTERS else pickle.dumps(value, pickle.HIGHEST_PROTOCOL)
-
-
-def _decoded(data: bytes) -> Any:
-    return int(data) if data.removeprefix(b"-").isdigit() else pickle.loads(data)  # noqa: S301  # as all backends do
-
-
 def _computed(default: Any) -> Any:
     return default() if callable(default) else default
-
-
-def _fits(write: Callable[[], object]) -> bool:
-    """Write, and return False if a value is too large for the cluster."""
-    try:
-        write()
-    except RejectedError as error:
-        if error.status not in TOO_LARGE:
-            raise
-        return False
-    return True

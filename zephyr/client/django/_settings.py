@@ -1,4 +1,4 @@
-"""From an entry of Django's `CACHES` to a client. This module does not need Django itself."""
+"""From an entry of Django's `CACHES` to a client."""
 
 from __future__ import annotations
 

@@ -5,7 +5,7 @@
     page.1                            shop:~page.1
     1,024 bytes or more               the first 960 bytes, and a digest of all
 
-So every name begins with `KEY_PREFIX` and a colon. This module does not need Django itself.
+So every name begins with `KEY_PREFIX` and a colon.
 """
 
 from __future__ import annotations

@@ -12,16 +12,16 @@ import weakref
 from collections.abc import Callable
 
 from zephyr.client.blocking import Client
+from zephyr.client.django._values import TOO_LARGE
 from zephyr.client.errors import OutcomeUnknownError, RejectedError, UnavailableError
 from zephyr.client.failover import Result
 from zephyr.system.clock import monotonic_s
 
-TOO_LARGE = (413, 507)
 WARNING_GAP_S = 60.0
 _OUTAGE = "the cache is unavailable, so reads are misses, and writes and deletions may be lost: %r"
 _NO_ROOM = "a value is too large, and is not cached: %r"
 
-log = logging.getLogger(__package__)
+log = logging.getLogger(__name__.partition(".django")[0])
 
 _quiet_until_s: weakref.WeakKeyDictionary[Client, dict[str, float]] = weakref.WeakKeyDictionary()
 """For each warning of a client. A backend cannot keep this, because it may serve only one request."""
