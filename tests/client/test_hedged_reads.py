@@ -131,7 +131,7 @@ async def test_a_new_write_avoids_the_node_at_which_another_waits(kind, monkeypa
 
 
 async def test_writes_at_a_silent_node_hold_no_turns_and_the_limit_holds_again_afterwards(monkeypatch):
-    monkeypatch.setattr("zephyr.client.asynchronous.IN_FLIGHT_MAX", 3)
+    monkeypatch.setattr("zephyr.client._loop_driver.IN_FLIGHT_MAX", 3)
     async with stuck_writes(AsyncClient, 3, monkeypatch) as cache:
         assert await asyncio.wait_for(cache.incr("n"), WAIT_MAX_S) == 1
     assert cache._drivers.current()._turns._value == 3
@@ -158,7 +158,7 @@ def test_a_pooled_connection_does_not_keep_its_client_alive(monkeypatch):
 async def test_the_idle_connections_are_bounded_over_all_nodes(kind, monkeypatch):
     monkeypatch.setattr("zephyr.client._hedging.Latency.silence_s", lambda *_: NEVER_S)
     monkeypatch.setattr("zephyr.client._pool.IDLE_CONNECTIONS_MAX", 2)
-    monkeypatch.setattr("zephyr.client.asynchronous.IDLE_CONNECTIONS_MAX", 2)
+    monkeypatch.setattr("zephyr.client._connector.IDLE_CONNECTIONS_MAX", 2)
     monkeypatch.setattr("zephyr.client._routing.COLD_READS", 0)
     owner_of = lambda router, key: sorted(router.table.view().addresses, key=lambda node: node.url)[int(key)]  # noqa: E731
     monkeypatch.setattr("zephyr.client._routing.Router._owner_of", owner_of)

@@ -46,7 +46,7 @@ def test_every_imported_package_is_a_declared_dependency():
 
 def test_make_installs_the_client_again_after_a_change_of_any_file_that_it_is_made_of(tmp_path):
     shared = runpy.run_path(ROOT / "client/backend.py")["SHARED"]
-    sources = ["client/setup.cfg", "zephyr/__init__.py", "zephyr/client/django.py"]
+    sources = ["client/setup.cfg", "zephyr/__init__.py", "zephyr/client/django/__init__.py"]
     sources += [f"zephyr/{name.replace('.', '/')}.py" for name in shared]
     for stamp in (".installed-client", ".installed-runtime"):
         (tmp_path / stamp).touch()

@@ -8,9 +8,11 @@
 
 Start with `operations` and `failover`. They are written once, in sans-I/O style: as generators that yield the I/O they
 need. `Client` performs that I/O with plain sockets and `AsyncClient` with aiohttp. Each is imported on first use, so a
-script does not pay for the other. `get_or_set` is in `_fills`, the decorator `cached` in `_cached`, and their circuit
-breaker in `_outage`. The near cache begins in `_near`, which is imported only for a client that asks for it.
-`_hooks` has the hook and the counters, and `otel` the hook that makes spans.
+script does not pay for the other, and `_base` has what they share.
+
+`get_or_set` is in `_fills`, the decorator `cached` in `_cached`, and their circuit breaker in `_outage`. The near cache
+begins in `_near`, which is imported only for a client that asks for it. `_hooks` has the hook and the counters, and
+`otel` the hook that makes spans.
 """
 
 from importlib import import_module

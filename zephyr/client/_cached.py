@@ -7,18 +7,18 @@ import inspect
 import json
 from collections.abc import Callable, Iterable
 from itertools import chain, combinations, islice
-from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar, overload
+from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypedDict, TypeVar, overload
 
 from zephyr.client._argument_types import ArgumentTypes
 from zephyr.client._definitions import FirstArgument, signature_of
 from zephyr.client._hooks import Observer, with_near_hits
 from zephyr.client._interruptions import raise_unless_repeated
 from zephyr.client._keys import call_key, function_name, shortened
-from zephyr.client._policy import Policy
+from zephyr.client._policy import Policy, Serializer
 from zephyr.client._records import ATOMS
 from zephyr.client._typed import TypedJson
 from zephyr.client.messages import Stats
-from zephyr.client.operations import Key, to_bytes
+from zephyr.client.operations import Key, Ttl, to_bytes
 
 if TYPE_CHECKING:
     from zephyr.client._near.cache import NearCache
@@ -91,6 +91,21 @@ class CachedFunction(Protocol[Arguments, Result_co, Done_co]):
     ) -> CachedMethod[Owner, Rest, Result_co, Done_co]: ...
     @overload
     def __get__(self, instance: object, owner: type, /) -> CachedFunction[Arguments, Result_co, Done_co]: ...
+
+
+class CachedArguments(TypedDict, total=False):
+    """The keyword arguments of `cached`, for type checkers. docs/python-reference.md describes them."""
+
+    ttl: Ttl
+    stale: Ttl
+    lease: Ttl
+    key: Callable[..., Key] | None
+    serializer: Serializer
+    typed: bool
+    ignore: str | Iterable[str]
+    stale_if_error: bool
+    near: bool | Key
+    shared: bool
 
 
 class CachedOptions:

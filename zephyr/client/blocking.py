@@ -5,26 +5,25 @@ from __future__ import annotations
 import concurrent.futures
 import contextlib
 import functools
-import json
 import sys
 import time
 import weakref
 from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, overload
+from typing import TYPE_CHECKING, Any, Concatenate
 
-from zephyr.client._cached import CachedFunction, CachedOptions, Decorator
+from zephyr.client._base import Arguments, BaseClient
+from zephyr.client._driving import drive
 from zephyr.client._fills import Fill, FillSteps
-from zephyr.client._hooks import Hook, Observer, Scope, keys_reader
+from zephyr.client._hooks import Hook, Scope, keys_reader
 from zephyr.client._http import Connection, Watch
 from zephyr.client._lookups import Lookups, outcome_of
 from zephyr.client._near.process import Computation
-from zephyr.client._outage import Outages
 from zephyr.client._policy import LEASE_S, Policy, Serializer
 from zephyr.client._pool import Pool
 from zephyr.client._race import AbandonedError, Leash, Race, in_thread
-from zephyr.client.errors import ClientError, UnavailableError
+from zephyr.client.errors import UnavailableError
 from zephyr.client.failover import CONNECT_SHARE, Failed, Hedge, Overtaken, Pause, Resolve, Result, Send, Step, Steps
-from zephyr.client.locks import SLEEP_S, Lock
+from zephyr.client.locks import Lock
 from zephyr.client.messages import Entry, Miss, Response, Stats
 from zephyr.client.operations import AnyKey, Key, Operations, Options, Quorum, Ttl, several
 
@@ -32,8 +31,6 @@ if sys.version_info >= (3, 11):
     from typing import Self, Unpack
 elif TYPE_CHECKING:
     from typing_extensions import Self, Unpack
-
-Arguments = ParamSpec("Arguments")
 
 
 def _blocking(
@@ -54,17 +51,17 @@ def _blocking(
     return method
 
 
-class Client:
+class Client(BaseClient[None, Lock]):
     """A client with pooled connections and failover. Threads may share it, and it survives a fork."""
+
+    _is_async = False
+    _new_lock = Lock
 
     def __init__(
         self, urls: str | Iterable[str] | None = None, *, hook: Hook | None = None, **options: Unpack[Options]
     ) -> None:
         """`urls` defaults to `ZEPHYR_URL`. Connections are opened on demand."""
-        self._operations = Operations(urls, **options)
-        self._outages = Outages(self._operations)
-        self._observer = Observer(hook, options.get("database", 0))
-        self._decorator = Decorator(self._operations.near_cache, self._observer, is_async=False)
+        super().__init__(Operations(urls, **options), hook, options.get("database", 0))
         self._lookups = Lookups()
         self._pool = Pool()
         self._background = Leash()
@@ -138,46 +135,6 @@ class Client:
             return from_copy()
         return self._get_or_set(key, make, policy, self._observer.own)
 
-    @overload
-    def cached(self, function: Callable[Arguments, Result], /) -> CachedFunction[Arguments, Result, None]: ...
-    @overload
-    def cached(
-        self,
-        /,
-        *,
-        ttl: Ttl = None,
-        stale: Ttl = None,
-        lease: Ttl = LEASE_S,
-        key: Callable[..., Key] | None = None,
-        serializer: Serializer = json,
-        typed: bool = False,
-        ignore: str | Iterable[str] = (),
-        stale_if_error: bool = False,
-        near: bool | Key = False,
-        shared: bool = False,
-    ) -> Callable[[Callable[Arguments, Result]], CachedFunction[Arguments, Result, None]]: ...
-    def cached(
-        self,
-        function: Callable[..., object] | None = None,
-        /,
-        *,
-        ttl: Ttl = None,
-        stale: Ttl = None,
-        lease: Ttl = LEASE_S,
-        key: Callable[..., Key] | None = None,
-        serializer: Serializer = json,
-        typed: bool = False,
-        ignore: str | Iterable[str] = (),
-        stale_if_error: bool = False,
-        near: bool | Key = False,
-        shared: bool = False,
-    ) -> Any:
-        """Decorate a function, so that it is called through `get_or_set`. Without options, it needs no parentheses."""
-        policy = Policy(ttl, stale, lease, serializer, stale_if_error=stale_if_error)
-        options = CachedOptions(policy, key, ignore, typed=typed, near=near, shared=shared)
-        wrap = functools.partial(self._decorator.wrap, options=options, get_or_set=self._get_or_set, delete=self.delete)
-        return wrap if function is None else wrap(function)
-
     def scan(self, prefix: Key = "") -> Iterator[bytes]:
         """Yield the keys with a prefix. A key can appear more than once."""
         cursor: str | None = ""
@@ -185,37 +142,10 @@ class Client:
             keys, cursor = self.scan_page(prefix, cursor)
             yield from keys
 
-    def lock(
-        self,
-        key: Key,
-        timeout: float | None = None,
-        *,
-        sleep: float = SLEEP_S,
-        blocking: bool = True,
-        blocking_timeout: float | None = None,
-        thread_local: bool = True,
-    ) -> Lock:
-        """Return a lock that expires `timeout` seconds after it is acquired. It is no safer than any cached value."""
-        return Lock(
-            self,
-            key,
-            timeout,
-            sleep=sleep,
-            blocking=blocking,
-            blocking_timeout=blocking_timeout,
-            thread_local=thread_local,
-        )
-
-    def stats(self) -> Stats:
-        """Return the counts of this client's reads, of `get_or_set` and of its cached functions."""
-        return self._observer.stats()
-
     def close(self) -> None:
         """Close the pooled connections, and end the work in the background."""
         self._background.is_cut, self._background = True, Leash()
-        self._outages.forget()
-        if self._operations.near is not None:
-            self._operations.near.close()
+        self._end_background()
         self._pool.close()
 
     def __enter__(self) -> Self:
@@ -247,18 +177,9 @@ class Client:
             raise
 
     def _fill(self, steps: FillSteps[Result], scope: Scope) -> Result:
-        try:
-            step = next(steps)
-            while True:
-                try:
-                    outcome = self._perform(step) if isinstance(step, Pause) else self._run(scope.carry(step.steps))
-                except ClientError as error:  # noqa: PERF203  # each step may fail
-                    step = steps.throw(error)
-                else:
-                    step = steps.send(outcome)
-        except StopIteration as stop:
-            result: Result = stop.value
-            return result
+        return drive(
+            steps, lambda step: self._perform(step) if isinstance(step, Pause) else self._run(scope.carry(step.steps))
+        )
 
     def _run(self, steps: Steps[Result], watch: Watch | None = None) -> Result:
         outcome = None

@@ -108,7 +108,7 @@ class Crowd:
 
 @pytest.fixture
 async def crowd(cache, lone_node, monkeypatch):
-    monkeypatch.setattr("zephyr.client.asynchronous.RELEASE_WAIT_MAX_S", WAIT_MAX_S)  # No lease outlives its call.
+    monkeypatch.setattr("zephyr.client._loop_driver.RELEASE_WAIT_MAX_S", WAIT_MAX_S)  # No lease outlives its call.
     async with AsyncClient(lone_node.http, timeout=WAIT_MAX_S) as client:
         callers = Crowd(client, monkeypatch)
         yield callers

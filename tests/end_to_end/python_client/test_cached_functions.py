@@ -23,7 +23,7 @@ from tests.support.clients.both_clients import CLIENTS
 from tests.support.clients.lone_client import ROOT, python_example, refusing_url
 from tests.support.waiting import NEVER_S, WAIT_MAX_S, block_until, until
 from zephyr.client import AsyncClient, Client, ClientError, ConditionFailedError, RejectedError, Stats
-from zephyr.client.asynchronous import IN_FLIGHT_MAX
+from zephyr.client._loop_driver import IN_FLIGHT_MAX
 from zephyr.client.failover import Failed
 from zephyr.client.messages import MARKER_TYPE
 

@@ -7,10 +7,10 @@ from math import inf
 from urllib.parse import parse_qsl, unquote_to_bytes
 
 from zephyr.client import Client, Response
+from zephyr.client._loop_driver import LoopDriver
 from zephyr.client._near.cache import NearCache, System
 from zephyr.client._near.events import Event
 from zephyr.client._near.stream import NoStreamError
-from zephyr.client.asynchronous import _LoopDriver
 
 HEARTBEAT_S = 0.25
 NOT_FOUND = b'{"type": "urn:zephyr:problem:not-found"}'
@@ -84,7 +84,7 @@ class ModelNode:
             await asyncio.sleep(0)
             return self.respond(step)
 
-        monkeypatch.setattr(_LoopDriver, "_send", send)
+        monkeypatch.setattr(LoopDriver, "_send", send)
 
     def dial(self, prefixes, _watch):
         self.dialed_s.append(self.true_s)

@@ -1,0 +1,112 @@
+"""What `Client` and `AsyncClient` have in common: their state, and the methods that never wait."""
+
+from __future__ import annotations
+
+import functools
+import json
+from collections.abc import Callable, Coroutine, Iterable
+from typing import TYPE_CHECKING, Any, ClassVar, Generic, ParamSpec, TypeAlias, TypeVar, overload
+
+from zephyr.client._cached import CachedArguments, CachedFunction, CachedOptions, Decorator
+from zephyr.client._hooks import Hook, Observer
+from zephyr.client._outage import Outages
+from zephyr.client._policy import LEASE_S, Policy, Serializer
+from zephyr.client.failover import Result
+from zephyr.client.locks import SLEEP_S
+from zephyr.client.messages import Stats
+from zephyr.client.operations import Key, Operations, Ttl
+
+if TYPE_CHECKING:
+    from typing_extensions import Unpack
+
+Arguments = ParamSpec("Arguments")
+AnyLock = TypeVar("AnyLock")
+Done = TypeVar("Done")
+Awaited: TypeAlias = Coroutine[Any, Any, Result]
+
+
+class BaseClient(Generic[Done, AnyLock]):
+    """A client without its I/O. `Done` is what its `delete` returns: None, or a coroutine."""
+
+    _is_async: ClassVar[bool]
+    _new_lock: Callable[..., AnyLock]
+    _get_or_set: Callable[..., Any]
+    delete: Callable[..., Done]
+
+    def __init__(self, operations: Operations, hook: Hook | None, database: int) -> None:
+        """Raises TypeError."""
+        self._operations = operations
+        self._outages = Outages(operations)
+        self._observer = Observer(hook, database)
+        self._decorator = Decorator(operations.near_cache, self._observer, is_async=self._is_async)
+
+    @overload
+    def cached(
+        self: BaseClient[None, Any], function: Callable[Arguments, Result], /
+    ) -> CachedFunction[Arguments, Result, None]: ...
+    @overload
+    def cached(
+        self: BaseClient[None, Any], /, **options: Unpack[CachedArguments]
+    ) -> Callable[[Callable[Arguments, Result]], CachedFunction[Arguments, Result, None]]: ...
+    @overload
+    def cached(
+        self: BaseClient[Awaited[None], Any], function: Callable[Arguments, Awaited[Result]], /
+    ) -> CachedFunction[Arguments, Awaited[Result], Awaited[None]]: ...
+    @overload
+    def cached(
+        self: BaseClient[Awaited[None], Any], /, **options: Unpack[CachedArguments]
+    ) -> Callable[
+        [Callable[Arguments, Awaited[Result]]], CachedFunction[Arguments, Awaited[Result], Awaited[None]]
+    ]: ...
+    def cached(
+        self,
+        function: Callable[..., object] | None = None,
+        /,
+        *,
+        ttl: Ttl = None,
+        stale: Ttl = None,
+        lease: Ttl = LEASE_S,
+        key: Callable[..., Key] | None = None,
+        serializer: Serializer = json,
+        typed: bool = False,
+        ignore: str | Iterable[str] = (),
+        stale_if_error: bool = False,
+        near: bool | Key = False,
+        shared: bool = False,
+    ) -> Any:
+        """Decorate a function, so that it is called through `get_or_set`. Without options, it needs no parentheses."""
+        policy = Policy(ttl, stale, lease, serializer, stale_if_error=stale_if_error)
+        options = CachedOptions(policy, key, ignore, typed=typed, near=near, shared=shared)
+        wrap = functools.partial(self._decorator.wrap, options=options, get_or_set=self._get_or_set, delete=self.delete)
+        return wrap if function is None else wrap(function)
+
+    def lock(
+        self,
+        key: Key,
+        timeout: float | None = None,
+        *,
+        sleep: float = SLEEP_S,
+        blocking: bool = True,
+        blocking_timeout: float | None = None,
+        thread_local: bool = True,
+    ) -> AnyLock:
+        """Return a lock that expires `timeout` seconds after it is acquired. It is no safer than any cached value."""
+        return self._new_lock(
+            self,
+            key,
+            timeout,
+            sleep=sleep,
+            blocking=blocking,
+            blocking_timeout=blocking_timeout,
+            thread_local=thread_local,
+        )
+
+    def stats(self) -> Stats:
+        """Return the counts of this client's reads, of `get_or_set` and of its cached functions."""
+        return self._observer.stats()
+
+    def _end_background(self) -> None:
+        """End the probing of an outage, and the stream of the near cache."""
+        self._outages.forget()
+        if self._operations.near is not None:
+            self._operations.near.close()
