@@ -125,6 +125,37 @@ def test_a_file_of_a_windows_editor_is_read(encoding, capsys, toml):
     assert shown(capsys, toml("# Z\u00fcrich\r\nreplicas = 5\r\n", encoding))["replicas"]["value"] == "5"
 
 
+@pytest.fixture
+def elsewhere(tmp_path, monkeypatch):
+    """Work in another folder than that of the settings file."""
+    (tmp_path / "elsewhere").mkdir()
+    monkeypatch.chdir(tmp_path / "elsewhere")
+    return tmp_path / "elsewhere"
+
+
+def test_a_relative_path_leads_beside_the_settings_file_only_if_the_working_directory_lacks_it(toml, elsewhere):
+    config, beside = toml('tokens = "tokens"'), elsewhere.parent / "tokens"
+    assert settings_here([config]).tokens == "tokens", "an error names the path as it was written"
+    beside.touch()
+    assert settings_here([config]).tokens == str(beside)
+    assert os.path.samefile(settings_here(["--config=../node.toml"]).tokens, beside)  # noqa: PTH121
+    (elsewhere / "tokens").mkdir()
+    assert settings_here([config]).tokens == str(beside)
+    (elsewhere / "tokens").rmdir()
+    (elsewhere / "tokens").touch()
+    assert settings_here([config]).tokens == "tokens"
+
+
+def test_flags_variables_and_the_state_folder_never_lead_beside_the_settings_file(toml, elsewhere, monkeypatch):
+    for name in ("tokens", "keyring"):
+        (elsewhere.parent / name).touch()
+    (elsewhere.parent / "state").mkdir()
+    monkeypatch.setenv("ZEPHYR_GOSSIP_KEYRING", "keyring")
+    settings = settings_here([toml('state-dir = "state"'), "--tokens=tokens"])
+    assert (settings.tokens, settings.gossip_keyring, settings.state_dir) == ("tokens", "keyring", "state")
+    assert not settings.tls_cert
+
+
 def test_a_name_that_toml_takes_for_a_number_keeps_its_spelling(toml):
     settings = settings_here([toml("id = 7 # seven\nzone = 1.10\ncluster = 2026-01-31")])
     assert (settings.id, settings.zone, settings.cluster) == ("7", "1.10", "2026-01-31")

@@ -20,6 +20,9 @@ variables, which override the file. `zephyr config show` prints each value and i
 | environment variable | `ZEPHYR_LEASE_TTL=10s` |
 | key in the TOML file that `--config FILE` or `ZEPHYR_CONFIG` names | `lease-ttl = "10s"`, or `lease_ttl` |
 
+A relative path starts at the working directory. If the settings file names a token file, keyring, certificate or key
+that is not there at the start, it is looked for beside the settings file. That does not apply to `state-dir`.
+
 This page is generated from `zephyr/config.py` by `make reference`.
 """
 _FORMS = {

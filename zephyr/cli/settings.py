@@ -19,7 +19,7 @@ from zephyr.cli.lists import DEFERRED_WARNINGS, ListOption, warn
 from zephyr.cli.output import moment, print_warnings
 from zephyr.cli.redis_config_hints import redis_password_warnings
 from zephyr.cli.setting_warnings import listener_warnings, setting_warnings
-from zephyr.cli.settings_file import LIST_KINDS, read_settings_file
+from zephyr.cli.settings_file import LIST_KINDS, locate_file, read_settings_file
 from zephyr.compat.settings import IGNORED, OLD_SETTINGS, RENAMED
 from zephyr.config import (
     DEFAULTS,
@@ -146,6 +146,9 @@ def settings_from(context: click.Context) -> Settings:
             # The user sees a flag, but may not know the variable or the file, so the error names those.
             raise ConfigError(f"{error} (from {origin})" if origin not in ("", flag(name)) else str(error)) from None
     values |= {name: _expanded(values[name]) for name in (*FILE_SETTINGS, "state_dir")}
+    for name in FILE_SETTINGS:
+        if values[name] and source_of(context, name)[0] == "file":
+            values[name] = locate_file(values[name], context.params["config"])
     if values["state_dir"] and source_of(context, "drain_timeout")[0] == "default":
         values["drain_timeout"] = SAVING_DRAIN_TIMEOUT_S
     if source_of(context, "shutdown_delay")[0] == "default" and values["shutdown_delay"] >= values["drain_timeout"]:

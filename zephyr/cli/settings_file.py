@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Iterator, Mapping
 from pathlib import Path
@@ -39,6 +40,21 @@ def read_settings_file(path: str) -> dict[str, str]:
         raise ConfigError(f"--config: {path}: {error.strerror}") from None
     except ValueError as error:
         raise ConfigError(f"--config: {path}: {error}") from None
+
+
+def locate_file(path: str, settings_file: str) -> str:
+    """Return where to read a file that the settings file names: from the working directory, or else beside it.
+
+    The choice is made once, so a file that appears later cannot replace the one in use. Links are not resolved, because
+    Kubernetes renews a mounted file by changing their target.
+    """
+    beside = str(Path(settings_file).parent / path)
+    return beside if not _is_there(path) and _is_there(beside) else path
+
+
+def _is_there(path: str) -> bool:
+    """A pipe counts, and so does a link whose target is being replaced."""
+    return os.path.lexists(path) and not os.path.isdir(path)  # noqa: PTH112  # pathlib raises for a forbidden folder
 
 
 def parse_settings_file(data: bytes) -> dict[str, str]:
