@@ -15,9 +15,10 @@ from tests.support.gossip.one_member import (
     at,
     elsewhere,
     member,
+    notes,
 )
 from zephyr.gossip.envelope import Envelope
-from zephyr.gossip.id_conflicts import DUPLICATE_PAUSE_S, DUPLICATE_TIMEOUT_S
+from zephyr.gossip.id_conflicts import CLAIM_NOTE_PAUSE_S, DUPLICATE_PAUSE_S, DUPLICATE_TIMEOUT_S
 from zephyr.protocol.events import OpenStream, Stop, StreamFailed, StreamReceived
 from zephyr.protocol.gossip import Ack, Alive, Dead, Left, Packet, Ping, Suspect, Sync, SyncEntry
 
@@ -113,7 +114,28 @@ def test_a_newcomer_stops_when_the_earlier_generation_of_its_id_answers():
     one = GossipMember("a")
     question = asked_at(one.hear("a", Alive(elsewhere("me", EPOCH - 5), 0)), OTHER_PLACE)
     assert one.swim.is_id_contested
-    assert stops(answer_as(one, question, "me", EPOCH - 5)) == [f"another live process has the id me, at {OTHER_PLACE}"]
+    reason = f"another live process has the id me, at {OTHER_PLACE}; give this node another --id"
+    assert stops(answer_as(one, question, "me", EPOCH - 5)) == [reason]
+
+
+def test_the_node_whose_id_a_newcomer_claims_notes_that_but_not_for_each_of_its_starts():
+    one = GossipMember("a")
+
+    def claim(epoch: int) -> list[str]:
+        packet = Packet("me", epoch, (Ping(1, "me"), Alive(elsewhere("me", epoch), 0)))
+        return notes(one.event(StreamReceived(9, packet)))
+
+    assert claim(EPOCH) == [], "a node reaches itself if its predecessor's address was another name of its own"
+    assert [claim(EPOCH + 1), claim(EPOCH + 2)] == [["name-conflict"], []]
+    one.now_s += CLAIM_NOTE_PAUSE_S
+    assert "name-conflict" in claim(EPOCH + 3)
+
+
+@pytest.mark.parametrize(("answerer", "is_conflict"), [("a", True), ("c", False)])
+def test_a_member_notes_a_conflict_only_if_the_known_generation_is_still_there(answerer, is_conflict):
+    one = GossipMember("a", "b")
+    question = asked_at(one.hear("b", Alive(elsewhere("a", EPOCH + 5), 0)), "a:2")
+    assert ("name-conflict" in notes(answer_as(one, question, answerer, EPOCH))) == is_conflict
 
 
 def test_a_node_stops_for_a_later_generation_only_when_that_one_answers_twice():

@@ -22,7 +22,7 @@ from zephyr.gossip.local import GossipContext
 from zephyr.gossip.table import MemberEntry
 from zephyr.protocol.events import Stop
 from zephyr.protocol.gossip import Packet, Ping
-from zephyr.protocol.model import Address, Instant, Member
+from zephyr.protocol.model import Address, Instant, Member, NodeId
 
 DUPLICATE_REPORT_S = 0.9
 """Pause between two reports that tell a duplicate of another generation, and the time that the duplicate has to answer.
@@ -32,6 +32,8 @@ DUPLICATE_TIMEOUT_S = 2.0
 DUPLICATE_PAUSE_S = 1.0
 """Pause before a node pings a later generation of its own id a second time. Only the second reply makes the node stop,
 because a newcomer stops in the pause."""
+CLAIM_NOTE_PAUSE_S = 60.0
+"""Pause between two timeline entries about second processes, which a service manager may start again and again."""
 SILENT_GENERATIONS_MAX = 16
 """Limit of remembered generations of this node's id that did not answer."""
 
@@ -49,6 +51,7 @@ class IdConflicts:
         self._timers = context.timers
         self._outbox = context.outbox
         self._reported_s = -inf
+        self._claim_noted_s = -inf
 
     def accepts(self, member: Member, packet: Packet) -> bool:
         """Return whether this node accepts a message about `member` from the sender of `packet`.
@@ -59,6 +62,13 @@ class IdConflicts:
         if not packet.sender == member.id == self._own.member.id:
             return True
         return member.epoch < self._own.member.epoch and member.epoch not in self.silent_generations
+
+    def note_claim(self, node_id: NodeId, newcomer: Address, now: Instant) -> None:
+        """Tell the operator of a second process with a running node's id. It exits, and its own log may go unread."""
+        if now.monotonic_s >= self._claim_noted_s + CLAIM_NOTE_PAUSE_S:
+            self._claim_noted_s = now.monotonic_s
+            detail = f"a second process, at {newcomer}, has claimed this id; give it another --id"
+            self._outbox.note(now, "name-conflict", node_id, detail)
 
     def report(self, packet: Packet, source: Address, now: Instant) -> None:
         """Report the later generation of an id to an earlier one.
@@ -85,6 +95,7 @@ class IdConflicts:
         def answered(packet: Packet | None, at: Instant) -> None:
             if packet is not None and packet.sender == known.id:
                 if newcomer:
+                    self.note_claim(known.id, newcomer, at)
                     self._outbox.sync_with(newcomer, DUPLICATE_REPORT_S)
             elif record.member.epoch == known.epoch:
                 replace_it(at)
@@ -122,7 +133,7 @@ class IdConflicts:
                 if other.epoch > mine.epoch:
                     self._own.outlive(other.epoch, at)
             elif epoch < mine.epoch or epoch == answered_epoch:
-                reason = f"another live process has the id {mine.id}, at {other.gossip}"
+                reason = f"another live process has the id {mine.id}, at {other.gossip}; give this node another --id"
                 self._outbox.note(at, "name-conflict", mine.id, reason)
                 self._outbox.effects.append(Stop(1, reason))
             else:

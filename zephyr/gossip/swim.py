@@ -441,6 +441,8 @@ class Swim:
                         self._on_message[type(piggybacked)](piggybacked, packet, "", now)
                     elif type(piggybacked) is Alive and self.id_conflicts.accepts(piggybacked.member, packet):
                         self._alive_handler.on_alive(piggybacked, now)
+                    elif type(piggybacked) is Alive and piggybacked.member.epoch != self._own.member.epoch:
+                        self.id_conflicts.note_claim(piggybacked.member.id, piggybacked.member.gossip, now)
                 self._outbox.effects.append(ReplyStream(event.stream_id, (self._pings.ack(message.sequence),)))
                 return
 

@@ -9,7 +9,7 @@ from zephyr.protocol.model import ClusterView, TimelineEntry
 _FAILURES = frozenset(
     {
         "member-dead", "lease-lost", "etcd-unreachable", "etcd-refuses", "etcd-wiped", "data-lost",
-        "waiting-for-members", "values-dropped", "kept-ring-ignored",
+        "waiting-for-members", "values-dropped", "kept-ring-ignored", "name-conflict",
     }
 )  # fmt: skip
 

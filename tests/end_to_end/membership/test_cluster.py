@@ -221,6 +221,8 @@ async def test_an_id_whose_process_lives_is_refused_in_one_line(start_cluster):
     assert result.returncode == 1
     assert "another live process has the id n1" in result.stderr
     assert await cluster.is_ready(cluster.nodes[0])
+    [line] = [line for line in cluster.nodes[0].log.read_text().splitlines() if "name-conflict" in line]
+    assert "warning" in line
 
 
 async def test_a_taken_port_is_one_line_and_nothing_is_registered(start_cluster):

@@ -55,7 +55,8 @@ def test_the_node_that_was_there_first_stays_however_often_the_other_one_starts(
         other = start_other(world)
         world.wait(pause_s)
         if pause_s >= HEARD_S:
-            assert other.stopped == f"another live process has the id n3, at {world.node('n3').member.gossip}"
+            place = world.node("n3").member.gossip
+            assert other.stopped == f"another live process has the id n3, at {place}; give this node another --id"
         if not other.stopped:
             world.crash(OTHER)
         assert not world.nodes["n3"].stopped
