@@ -14,6 +14,7 @@ from tests.support.cli.config_command import run
 from tests.support.cli.scripted_node import StandIn
 from tests.support.clients.client_secrets import SECRETS, ClientSecrets
 from tests.support.deploy.local_deployment import DEPLOY
+from zephyr.cli.copying.urls import split_sides
 from zephyr.cli.health import settings_here
 from zephyr.client import Client
 from zephyr.etcd.tls import EtcdCertificates
@@ -43,9 +44,12 @@ class Machine(ClientSecrets):
         super().__init__(folder)
         self.folder, self.authority, self.config = folder, folder / "ca.crt", folder / "node.toml"
         self.ca.cert_pem.write_to_path(self.authority)
+        self.both = folder / "both.pem"
+        self.both.write_text(self.key.read_text() + self.cert.read_text())
         (folder / "keyring").write_text(f"{KEY}\n")
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.load_cert_chain(self.cert, self.key)
+        self.ca.configure_trust(context)
         self.node = StandIn(context)
         settings = {
             "http": self.node.address, "tokens": self.tokens, "gossip-keyring": folder / "keyring",
@@ -100,6 +104,18 @@ def test_the_commands_read_them(machine, capsys):
     machine.node.will_answer(200, b"value", ETag='"1"')
     assert run(capsys, "get", "key", "--config", str(machine.config)) == (0, "value", "")
     assert machine.secrets_sent() == {SECRETS["monitor"]}
+
+
+@pytest.mark.parametrize("is_one_file", [False, True])
+def test_copy_reads_the_files_of_a_redis_url(machine, is_one_file):
+    files = f"ssl_certfile={machine.cert}&ssl_keyfile={machine.key}"
+    if is_one_file:
+        files = f"ssl_certfile={machine.both}"
+    _, [url] = split_sides(f"rediss://{machine.node.address}?ssl_ca_certs={machine.authority}&{files}")
+    machine.node.server.socket.context.verify_mode = ssl.CERT_REQUIRED
+    machine.node.will_answer(200, b"value", ETag='"1"')
+    with Client(machine.node.url, ca=url.tls("", trusts_system=False)) as client:
+        assert client.get("key") == b"value"
 
 
 def run_helm_test(machine, monkeypatch):

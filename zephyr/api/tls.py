@@ -26,7 +26,7 @@ from zephyr.api.draining_transport import DrainingTransport
 from zephyr.api.errors import RefusedError
 from zephyr.errors import ConfigError
 from zephyr.system.clock import monotonic_s
-from zephyr.system.pem import as_path, check_key, parse_certificates
+from zephyr.system.pem import check_key, load_chain, parse_certificates
 from zephyr.system.tls import HANDSHAKE_RECORD, TlsEngine
 from zephyr.telemetry.error_stats import CONNECTION, Sender
 from zephyr.text.readers import decode_pem
@@ -75,8 +75,7 @@ def parse_certificate(chain: bytes, key: bytes) -> TlsCertificate:
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.options |= ssl.OP_NO_RENEGOTIATION
     try:
-        with as_path(chain) as chain_path, as_path(key) as key_path:
-            context.load_cert_chain(chain_path, key_path, password="")
+        load_chain(context, chain, key)
     except OSError as error:
         raise ConfigError(f"OpenSSL cannot use them: {error}") from None
     return TlsCertificate(context, f"{own.serial_number:X}", expiries[0], min(expiries))

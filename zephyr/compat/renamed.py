@@ -84,7 +84,7 @@ RENAMED: dict[str, dict[str, str]] = {
     "etcd.mirror": {"Mirror": "EtcdMirror"},
     "etcd.retried_call": {"Duty": "RetriedCall"},
     "etcd.session": {"Session": "EtcdSession"},
-    "etcd.tls": {"Certificates": "EtcdCertificates", "FILE_BYTES_MAX": "PEM_BYTES_MAX"},
+    "etcd.tls": {"Certificates": "EtcdCertificates"},
     "gossip.alive_handler": {"Lives": "AliveHandler"},
     "gossip.broadcasts": {"Broadcasts": "BroadcastQueue"},
     "gossip.death_certificates": {

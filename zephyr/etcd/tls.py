@@ -9,16 +9,14 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import ssl
-from pathlib import Path
 from typing import NamedTuple
 
 import structlog
 
 from zephyr.config import Settings
 from zephyr.errors import ConfigError
-from zephyr.system.pem import check_key, parse_certificates
+from zephyr.system.pem import check_key, parse_certificates, read_pem
 from zephyr.system.tasks import in_thread
-from zephyr.text.readers import PEM_BYTES_MAX, decode_pem
 
 RELOAD_PERIOD_S = 10.0
 
@@ -93,8 +91,7 @@ def _read(flag: str, path: str | None) -> bytes | None:
     if not path:
         return None
     try:
-        with Path(path).open("rb") as file:
-            content = decode_pem(file.read(PEM_BYTES_MAX + 1))
+        content = read_pem(path)
     except OSError as error:
         raise ConfigError(f"{flag}: {path} cannot be read: {error.strerror}") from None
     except ValueError as error:

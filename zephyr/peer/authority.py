@@ -17,7 +17,7 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from zephyr.peer.credentials import Credentials
-from zephyr.system.pem import as_path
+from zephyr.system.pem import load_chain
 
 VALIDITY: Final = datetime(1970, 1, 1, tzinfo=UTC), datetime(9999, 12, 31, tzinfo=UTC)
 """No wrong clock may split a cluster. Removing the key is what revokes its certificates."""
@@ -39,8 +39,7 @@ def derive_credentials(key: bytes, cluster: str) -> Credentials:
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         context.verify_mode = ssl.CERT_REQUIRED
         context.load_verify_locations(cadata=root.decode())
-        with as_path(leaf) as leaf_path, as_path(private) as private_path:
-            context.load_cert_chain(leaf_path, private_path)
+        load_chain(context, leaf, private)
     return Credentials(name, client, server)
 
 

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import os
+import ssl
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from zephyr.errors import ConfigError
+from zephyr.text.readers import PEM_BYTES_MAX, decode_pem
 
 if TYPE_CHECKING:
     from cryptography import x509
@@ -37,6 +40,18 @@ def check_key(file: str, content: bytes, certificate: x509.Certificate, certific
         raise ConfigError(f"{file} is not a complete PEM key without a password") from None
     if not is_pair:
         raise ConfigError(f"{file} is not the key of {certificate_name}")
+
+
+def read_pem(path: str) -> bytes:
+    """Read a file of certificates or keys. Raises OSError or ValueError."""
+    with Path(path).open("rb") as file:
+        return decode_pem(file.read(PEM_BYTES_MAX + 1))
+
+
+def load_chain(context: ssl.SSLContext, chain: bytes, key: bytes) -> None:
+    """Make a context present a certificate chain. Raises OSError or ConfigError."""
+    with as_path(chain) as chain_path, as_path(key) as key_path:
+        context.load_cert_chain(chain_path, key_path, password="")
 
 
 @contextmanager

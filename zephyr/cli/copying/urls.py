@@ -10,6 +10,8 @@ from typing import NamedTuple
 from urllib.parse import parse_qsl, unquote_to_bytes, urlsplit
 
 from zephyr.client.credentials import tls_context
+from zephyr.errors import ConfigError
+from zephyr.system.pem import load_chain, read_pem
 from zephyr.text.readers import format_address, parse_boolean, unquoted
 
 DEFAULT_PORT = 6379
@@ -67,9 +69,11 @@ class RedisUrl(NamedTuple):
             context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
         if certificate := parameters.get("ssl_certfile"):
             try:
-                context.load_cert_chain(certificate, parameters.get("ssl_keyfile"), password="")
-            except OSError as error:
-                raise ValueError(f"{self}: cannot load ssl_certfile and ssl_keyfile: {error.strerror}") from None
+                chain, key_file = read_pem(certificate), parameters.get("ssl_keyfile")
+                load_chain(context, chain, chain if key_file is None else read_pem(key_file))
+            except (OSError, ValueError, ConfigError) as error:
+                reason = getattr(error, "strerror", error)
+                raise ValueError(f"{self}: cannot load ssl_certfile and ssl_keyfile: {reason}") from None
         return context
 
 
