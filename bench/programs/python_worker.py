@@ -10,6 +10,7 @@ import asyncio
 import functools
 import inspect
 import json
+import statistics
 import sys
 import time
 from collections.abc import Awaitable, Callable
@@ -29,6 +30,8 @@ VALUE = json.dumps(ROW).encode()
 TTL_S = 600
 CALLS_BETWEEN_LOOKS = 50
 """So many calls pass between two looks at the clock, which costs a good part of a hit."""
+POLL_S = 0.01
+POLLS_MAX = 3000
 
 
 def _row(_customer: int) -> dict[str, object]:
@@ -122,13 +125,43 @@ class Worker:
     # --- an application -----------------------------------------------------------------------------
 
     @functools.cached_property
+    def _client(self) -> Client:
+        return Client(self._nodes, **self._options)
+
+    @functools.cached_property
     def _store(self) -> tuple[Callable[[str], object], Callable[[str], object]]:
         """What reads a key, and what writes it."""
         if self._redis_url:
             redis = _redis(self._redis_url)
             return redis.get, lambda key: redis.set(key, VALUE, TTL_S)
-        client = Client(self._nodes, **self._options)
+        client = self._client
         return client.get, lambda key: client.set(key, VALUE, ttl=TTL_S)
+
+    def _near_hits(self) -> int:
+        return 0 if self._redis_url else self._client.stats().near_hits
+
+    def keep(self, numbers: list[int]) -> None:
+        """Wait for the near cache's stream, and then take copies of some numbered keys."""
+        keys, near_hits = [f"{PREFIX}{number}" for number in numbers], self._near_hits()
+        for _ in range(POLLS_MAX):
+            self._client.get(keys[0])
+            if self._near_hits() > near_hits:
+                self._client.get_many(keys)
+                return
+            time.sleep(POLL_S)
+        sys.exit("the near cache stays off")
+
+    def miss(self, changed: int, count: int) -> float:
+        """Return the median elapsed time of a miss after so many other copies were dropped, in microseconds."""
+        keys, times_s = [f"{PREFIX}{number}" for number in range(1 + changed)], []
+        for _ in range(count):
+            self._client.get_many(keys)
+            self._client.set_many(dict.fromkeys(keys, VALUE), ttl=TTL_S)
+            time.sleep(POLL_S)  # The third replica is still writing.
+            began_s = time.perf_counter()
+            self._client.get(keys[0])
+            times_s.append(time.perf_counter() - began_s)
+        return statistics.median(times_s) * 1e6
 
     def serve(self, requests: list[tuple[float, list[tuple[int, bool]]]]) -> dict[str, float]:
         """Serve each request when it is due, or as soon after as possible. It reads or writes some numbered keys."""
@@ -137,13 +170,15 @@ class Worker:
             (due_s, [(write if is_write else read, f"{PREFIX}{number}") for number, is_write in operations])
             for due_s, operations in requests
         ]
+        near_hits = self._near_hits()
         failed, began_s, cpu_began_s = 0, time.monotonic(), time.process_time()
         for due_s, calls in plan:
             if (wait_s := began_s + due_s - time.monotonic()) > 0:
                 time.sleep(wait_s)
             for call, key in calls:
                 failed += call(key) is None
-        return {"seconds": time.monotonic() - began_s, "cpu_s": time.process_time() - cpu_began_s, "failed": failed}
+        seconds, cpu_s = time.monotonic() - began_s, time.process_time() - cpu_began_s
+        return {"seconds": seconds, "cpu_s": cpu_s, "failed": failed, "near_hits": self._near_hits() - near_hits}
 
 
 async def _await_repeatedly(first: Awaitable[object], function: Callable[[], Any], seconds: float) -> float:
