@@ -14,6 +14,8 @@ from zephyr.client._near.stream import NoStreamError
 
 HEARTBEAT_S = 0.25
 NOT_FOUND = b'{"type": "urn:zephyr:problem:not-found"}'
+REFILL = b'[{"op":'
+"""How a batch of refills begins. In those of `get_many`, the key comes first."""
 
 
 class ModelStream:
@@ -62,6 +64,10 @@ class ModelNode:
         self.requests = []
         self.headers, self.row_fields = {}, {}
         """What is added to each response to a read, and to each row of one. `...` removes a field."""
+        self.row_statuses = {}
+        """Key -> the error that its rows have."""
+        self.refill_outcome = self.last_refill = None
+        """What takes the place of the response to a batch of refills, and the last `Send` of one."""
         self.meanwhile = []
         """What happens during the next requests, between their effect and their response."""
         self.system = System(lambda: self.monotonic_s, lambda: self.unix_s, lambda work: work())
@@ -70,9 +76,9 @@ class ModelNode:
     def stream(self):
         return self.streams[-1]
 
-    def client(self, kind=Client, near=("",), near_bytes=1 << 20):
+    def client(self, kind=Client, near=("",), near_bytes=1 << 20, **options):
         """Return a client whose stream is open, if it has prefixes. An `AsyncClient` needs `serve_loops`."""
-        client = kind("127.0.0.1:1", retries=0)
+        client = kind("127.0.0.1:1", retries=0, **options)
         client._send = lambda send, _watch: self.respond(send)
         if near is not None:
             client._operations.near = NearCache(self.dial, [item.encode() for item in near], near_bytes, self.system)
@@ -137,6 +143,10 @@ class ModelNode:
         headers = {"x-zephyr-coordinator": "n1", **headers, **({} if request.is_write else self.headers)}
         if self.meanwhile:
             self.meanwhile.pop(0)()
+        if path == "/batch" and request.body.startswith(REFILL):
+            self.last_refill = send
+            if self.refill_outcome is not None:
+                return self.refill_outcome
         return Response(status, {name: text for name, text in headers.items() if text is not ...}, body)
 
     def _of_key(self, request, key, query):
@@ -164,6 +174,8 @@ class ModelNode:
         if operation["op"] != "get":
             self.write(key, b64decode(operation["value"]) if operation["op"] == "put" else None)
             return {"status": 204}
+        if key in self.row_statuses:
+            return {"status": self.row_statuses[key]}
         row = {"status": 404}
         if found := self.stored(key):
             ttl = None if found[3] == inf else int(found[3] - self.true_s)

@@ -101,8 +101,10 @@ def reading(urls, folder, program=f"{PROGRAM}; program.read_forever()", **enviro
 class Relay:
     """Passes connections on to a node, and holds what a stream of changes sends for `delay_s`."""
 
-    def __init__(self, address):
+    def __init__(self, address, swallowed=None):
+        """Requests that contain the bytes `swallowed` never reach the node."""
         self.address, self.delay_s, self.stream_count, self._tasks = address, 0.0, 0, set()
+        self._swallowed, self.swallowed_count = swallowed, 0
 
     def accept(self, reader, writer):
         self._tasks.add(task := asyncio.create_task(self._serve(reader, writer)))
@@ -122,7 +124,10 @@ class Relay:
             while data := await reader.read(1 << 16):
                 is_stream = data.startswith(b"GET /changes")
                 self.stream_count += is_stream
-                node_writer.write(data)
+                if self._swallowed and self._swallowed in data:
+                    self.swallowed_count += 1
+                else:
+                    node_writer.write(data)
             raise ConnectionError
 
         async def receive():

@@ -10,6 +10,8 @@ No copy outlives its stream. Only a call opens the next one.
     the node has closed it, it is old, or too much of it is unread             at once
     the prefixes, the cluster or the process have changed, or after `close`    at once
     it is silent, late, malformed or short-lived, or a clock has jumped        after a pause that grows
+
+The first row is a *renewal*. After it, as after a change, the next miss reads the dropped keys again: see `refills`.
 """
 
 from __future__ import annotations
@@ -28,14 +30,17 @@ from typing import Any, NamedTuple, Protocol, TypeVar
 
 from zephyr.client._http import Watch
 from zephyr.client._interruptions import raise_unless_repeated
+from zephyr.client._near.batches import Batches, replacing_first_request
 from zephyr.client._near.copies import CLOCK_JUMP_S, CLOCK_RATE, Copies, Copy, Reading
 from zephyr.client._near.events import Event
 from zephyr.client._near.process import COMPUTATIONS, register
 from zephyr.client._near.readings import of_batch, of_key
+from zephyr.client._near.refills import Refills
 from zephyr.client._near.results import MAKER_BYTES, Decoder, maker_of
 from zephyr.client._near.retries import Retries
 from zephyr.client._near.stream import NoStreamError, covering
 from zephyr.client._race import AbandonedError, Leash
+from zephyr.client.failover import Send, Steps
 from zephyr.client.messages import Response
 from zephyr.system.clock import monotonic_s
 
@@ -115,6 +120,8 @@ class NearCache:
         self._followed: _Followed | None = None
         self._attempt: Leash | None = None
         self._retries = Retries()
+        self._refills = Refills(bytes_max)
+        self._batches = Batches(system.monotonic_s)
         self._open_at_s = self._drain_at_s = self._drain_at_unix_s = -inf
         self._locks = {os.getpid(): RLock()}
         """Unlike `threading.RLock`, this one is the same before and after gevent's patch."""
@@ -132,6 +139,7 @@ class NearCache:
         """End the stream. The next call opens another."""
         with self._lock():
             self._end()
+            self._refills.clear()
 
     # --- taking copies ------------------------------------------------------------------------------
 
@@ -189,12 +197,16 @@ class NearCache:
 
     # --- keeping and dropping copies ----------------------------------------------------------------
 
-    def reading(self, key: bytes, steps: Generator[Step, Any, Response]) -> Generator[Step, Any, Response]:
-        """Run the read of a key, and keep its result unless the key changes meanwhile."""
-        return self._keeping([key], steps, of_key) if key.startswith(self._prefixes) else steps
+    def reading(self, key: bytes, steps: Steps[Response]) -> Steps[Response]:
+        """Run the read of a key, with the refills that wait. Keep each result unless its key changes meanwhile."""
+        if not key.startswith(self._prefixes):
+            return steps
+        if self._refills.size_bytes:
+            steps = replacing_first_request(steps, partial(self._refilling, key))
+        return self._keeping([key], steps, of_key)
 
     def reading_batch(self, keys: list[bytes], steps: Generator[Step, Any, Response]) -> Generator[Step, Any, Response]:
-        """Like `reading`, for a batch."""
+        """Like `reading`, for a batch of the application. It takes no refills along."""
         return self._keeping(keys, steps, of_batch)
 
     def _keeping(
@@ -218,10 +230,28 @@ class NearCache:
                 readings = found
             return response
         finally:
-            with self._lock():
-                for place, reading in zip(places, readings, strict=True):
-                    if place is not None:
-                        followed.copies.fill(place, reading)
+            self._fill(followed.copies, places, readings)
+
+    def _refilling(self, key: bytes, alone: Send) -> Steps[object]:
+        """Return the result of a key's request, or what a batch with the refills has found in its place."""
+        with self._lock():
+            followed, now_s = self._followed, self._monotonic_s()
+            is_due = now_s >= self._batches.paused_until_s
+            places = followed.copies.reserve_refills(now_s) if followed and is_due else []
+        if followed is None or not places:
+            return (yield alone)
+        readings: Sequence[Reading | None] = [None] * len(places)
+        try:
+            response, readings = yield from self._batches.send(alone, [key, *[place.key for place in places]])
+        finally:
+            self._fill(followed.copies, places, readings)
+        return response if response is not None else (yield from self._batches.send_alone(alone))
+
+    def _fill(self, copies: Copies, places: Sequence[Copy | None], readings: Sequence[Reading | None]) -> None:
+        with self._lock():
+            for place, reading in zip(places, readings, strict=True):
+                if place is not None:
+                    copies.fill(place, reading)
 
     def forget(self, keys: Iterable[bytes] | None) -> None:
         """Drop some copies or all, with the reads that are under way."""
@@ -231,7 +261,7 @@ class NearCache:
             if keys is None:
                 followed.copies.clear()
             for key in keys or ():
-                followed.copies.drop(key)
+                followed.copies.outdate(key)
 
     # --- the stream ---------------------------------------------------------------------------------
 
@@ -253,15 +283,20 @@ class NearCache:
     def _catch_up(self, followed: _Followed, unix_s: float, now_s: float) -> None:
         """Apply the events that have arrived, or end the stream."""
         copies = followed.copies
-        if followed.is_being_read or now_s >= copies.asked_s + LIFE_MAX_S:
+        if followed.is_being_read:
             self._end()
+            return
+        if now_s >= copies.asked_s + LIFE_MAX_S:
+            self._renew(copies, now_s)
             return
         followed.is_being_read = True
         try:
             events = followed.source.read()
         except (EOFError, OSError):
-            is_short = now_s < copies.asked_s + SHORT_LIFE_S
-            self._end(self._retries.note_failure("the stream ends at once") if is_short else 0)
+            if now_s < copies.asked_s + SHORT_LIFE_S:
+                self._end(self._retries.note_failure("the stream ends at once"))
+            else:
+                self._renew(copies, now_s)
             return
         except ValueError as error:
             self._end(self._retries.note_failure(str(error)))
@@ -298,7 +333,7 @@ class NearCache:
                     self._end(self._retries.note_failure(str(error), is_lasting=error.is_lasting))
             self._report()
             return
-        copies = Copies(source.asked_s, self._bytes_max)
+        copies = Copies(source.asked_s, self._bytes_max, self._refills)
         for event in events:
             copies.apply(event)
         with self._lock():
@@ -306,6 +341,10 @@ class NearCache:
                 self._followed, self._attempt = _Followed(source, copies, gap_s), None
             else:
                 source.close()
+
+    def _renew(self, copies: Copies, now_s: float) -> None:
+        copies.remember_all(now_s)
+        self._end()
 
     def _end(self, pause_s: float = 0) -> None:
         """Give up the stream with its copies, or the attempt to open one."""
@@ -335,5 +374,6 @@ class NearCache:
         if len(self._locks) > 1:
             with lock:
                 self._end()
+                self._refills.clear()
                 self._locks = {pid: lock}
         return lock

@@ -12,17 +12,19 @@ That one rule bounds staleness, whatever dies, hangs or is delayed.
     a copy            a higher version is named, or it is evicted    nothing
                       a read begins while it cannot be served        a reservation
 
-A cached miss is a copy without a version, so any change drops it.
+A cached miss is a copy without a version, so any change drops it. A key without a copy may be remembered in `refills`.
 """
 
 from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable
+from itertools import islice
 from math import inf
 from typing import Any, NamedTuple
 
 from zephyr.client._near.events import Event
+from zephyr.client._near.refills import KEY_BYTES, KEYS_MAX, Refills
 
 STALE_MAX_S = 1.0
 CLOCK_JUMP_S = 0.04
@@ -33,6 +35,7 @@ CLOCK_RATE = 0.999
 """A node's seconds count as this much, because its clock may run faster than ours."""
 COPY_BYTES = 500
 """The memory of a copy beyond its key and value."""
+assert KEY_BYTES <= COPY_BYTES  # So remembering the key of a dropped copy needs no room.
 LARGEST_SHARE = 1 / 4
 """One copy takes at most this share of the memory."""
 
@@ -50,7 +53,10 @@ class Reading(NamedTuple):
 class Copy:
     """A value or a miss. Until its read has ended, it is only a reservation."""
 
-    __slots__ = ("body", "content_type", "decoded", "expires_s", "is_used", "key", "read_s", "size_bytes", "version")
+    __slots__ = (
+        "body", "content_type", "decoded", "expires_s", "is_used", "key", "read_s", "size_bytes", "unused_refills",
+        "version",
+    )  # fmt: skip
 
     def __init__(self, key: bytes, read_s: float) -> None:
         self.key = key
@@ -62,17 +68,20 @@ class Copy:
         """Who has last decoded the value, and what gives that reader's callers their result."""
         self.size_bytes = 0
         self.is_used = False
+        self.unused_refills = 0
+        """The refills of this key since somebody last asked for it. A use of this copy shows only in `is_used`."""
 
 
 class Copies:
     """The copies and reservations of one stream. Only `find` may run beside another method."""
 
-    def __init__(self, asked_s: float, bytes_max: int) -> None:
-        """`asked_s` is when the stream was requested, by this process's monotonic clock."""
+    def __init__(self, asked_s: float, bytes_max: int, refills: Refills | None = None) -> None:
+        """`asked_s` is when the stream was requested, by our monotonic clock. `bytes_max` includes the refills."""
         self.asked_s = self.sent_s = asked_s
         """The second is when the latest event was sent, at the earliest."""
         self.size_bytes = 0
         self._bytes_max = bytes_max
+        self._refills = refills or Refills(bytes_max)
         self._by_key: OrderedDict[bytes, Copy] = OrderedDict()
         self._lease_ends_s = -inf
 
@@ -93,6 +102,20 @@ class Copies:
         if other is not None and (now_s < other.read_s + LEASE_S if other.expires_s == -inf else self.find(key, now_s)):
             return None
         self.drop(key)
+        self._refills.discard(key)
+        return self._place(key, now_s)
+
+    def reserve_refills(self, now_s: float) -> list[Copy]:
+        """Reserve the places of one batch of remembered keys, unless their copies would last only for a second."""
+        if now_s >= self._lease_ends_s:
+            return []
+        places = []
+        for key, unused_refills in self._refills.take():
+            places.append(place := self._place(key, now_s))
+            place.unused_refills = unused_refills + 1
+        return places
+
+    def _place(self, key: bytes, now_s: float) -> Copy:
         copy = self._by_key[key] = Copy(key, now_s)
         self._resize(copy, COPY_BYTES + len(key))
         return copy
@@ -119,13 +142,32 @@ class Copies:
 
     def apply(self, event: Event) -> None:
         """Drop what an event outdates, and only then prolong the rest."""
+        self.sent_s = self.asked_s + event.sent_s * CLOCK_RATE
         if event.is_reset:
             self.clear()
         for key, version in event.changes.items():
             if (copy := self._by_key.get(key)) is not None and copy.version < version:
-                self.drop(key)
-        self.sent_s = self.asked_s + event.sent_s * CLOCK_RATE
+                self.outdate(key)
         self._lease_ends_s = self.asked_s + event.watermark_s * CLOCK_RATE + LEASE_S
+
+    def outdate(self, key: bytes) -> None:
+        """Drop the copy or reservation of a key that has changed, and remember the key if it had a value.
+
+        After a miss or a reservation, nothing is known of the new value's size.
+        """
+        if (copy := self._by_key.get(key)) is not None:
+            self.drop(key)
+            if copy.body is not None:
+                self._remember(copy, self.sent_s)
+
+    def remember_all(self, now_s: float) -> None:
+        """Remember the keys of the latest copies, which are about to end with their stream."""
+        for copy in reversed([*islice(reversed(self._by_key.values()), KEYS_MAX)]):
+            self._remember(copy, now_s)
+
+    def _remember(self, copy: Copy, now_s: float) -> None:
+        if now_s < copy.expires_s:
+            self._refills.add(copy.key, len(copy.body or b""), 0 if copy.is_used else copy.unused_refills)
 
     def drop(self, key: bytes) -> None:
         """Remove a key's copy or reservation."""
@@ -141,9 +183,11 @@ class Copies:
         self.size_bytes += size_bytes - copy.size_bytes
         copy.size_bytes = size_bytes
         chances = len(self._by_key)
-        while self.size_bytes > self._bytes_max and self._by_key:
+        while self.size_bytes + self._refills.size_bytes > self._bytes_max and self._by_key:
             key, oldest = next(iter(self._by_key.items()))
             if (oldest.is_used or oldest is copy) and chances:
+                if oldest.is_used:
+                    oldest.unused_refills = 0
                 oldest.is_used, chances = False, chances - 1
                 self._by_key.move_to_end(key)
             else:

@@ -17,6 +17,7 @@ _FROM_CACHE = re.compile(r"hit|stale|updating", re.IGNORECASE)
 _LIFETIME = re.compile(r"max-?age=\"?0*[1-9]", re.IGNORECASE)
 _TTL = re.compile(r"[0-9]{1,12}")
 _MISS = Reading(None)
+_MALFORMED = (ClientError, ValueError, LookupError, TypeError, AttributeError)
 
 
 def of_key(response: Response) -> list[Reading | None]:
@@ -36,9 +37,37 @@ def of_key(response: Response) -> list[Reading | None]:
 def of_batch(response: Response) -> list[Reading | None]:
     """Return what to keep of each row of the response to a batch of reads."""
     try:
-        return list(map(_of_row, response.json())) if response.status == 200 and _is_first_hand(response) else []
-    except (ClientError, ValueError, LookupError, TypeError, AttributeError):
+        return list(map(_of_row, _rows(response)))
+    except _MALFORMED:
         return []
+
+
+def of_refills(response: Response) -> tuple[Response | None, list[Reading | None]]:
+    """Like `of_batch`, but the first row becomes the response to a read of its key, or None if it is an error."""
+    try:
+        first, *others = _rows(response)
+        return _as_response(first, response), list(map(_of_row, others))
+    except _MALFORMED:
+        return None, []
+
+
+def _rows(response: Response) -> Any:
+    return response.json() if response.status == 200 and _is_first_hand(response) else []
+
+
+def _as_response(row: Any, batch: Response) -> Response | None:
+    headers = {NODE_HEADER: batch.headers[NODE_HEADER]}
+    if (authority := row.get("authority")) is not None:
+        headers["x-zephyr-authority"] = authority
+    if row["status"] == 404:
+        return Response(404, {**headers, "x-zephyr-miss": "unknown"}, b"", batch.url)
+    if row["status"] != 200:
+        return None
+    if row["ttl"] is not None:
+        headers["x-zephyr-ttl"] = str(int(row["ttl"]))
+    headers["content-type"] = str(row["content_type"])
+    headers["etag"] = str(row["etag"])
+    return Response(200, headers, b64decode(row["value"]), batch.url)
 
 
 def _of_row(row: Any) -> Reading | None:
