@@ -84,7 +84,8 @@ def _object_names(path: str, item: Any) -> Iterator[str]:
             arguments |= set(get_args(get_type_hints(item)["options"])[0].__annotations__)
         yield from (f"{path}({name})" for name in arguments)
     elif inspect.isclass(item):
-        private_bases = [base for base in reversed(item.__mro__) if base.__module__.startswith("zephyr.client._")]
+        private = ("zephyr.client._", "zephyr_client._")
+        private_bases = [base for base in reversed(item.__mro__) if base.__module__.startswith(private)]
         members = {name: member for owner in (*private_bases, item) for name, member in vars(owner).items()}
         for name, member in members.items():
             if name == "__init__" or not name.startswith("_"):
