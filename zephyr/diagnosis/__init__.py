@@ -17,6 +17,7 @@
     memory      a cache that thrashes, and nodes that are too small
     losses      the reports of lost data
     catalogue   the codes, with their meaning for applications and their next steps
+    traits      what sets a kind of finding apart
     findings    runs the rules, and lets each cause absorb its symptoms
     ranking     the order of the findings, and the one that leads
     overview    the figures and the table of members on the first screen of `/debug`

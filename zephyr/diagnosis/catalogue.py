@@ -7,6 +7,7 @@ from collections.abc import Collection, Iterable
 from typing import NamedTuple
 
 from zephyr.diagnosis.survey import Survey
+from zephyr.diagnosis.traits import Trait
 from zephyr.documents.cluster import Finding, Severity
 from zephyr.protocol.model import NodeId
 
@@ -26,53 +27,73 @@ class Kind(NamedTuple):
     """The alert whose entry in the runbook it shares. Without one, the entry is named after the code."""
     blocked: str = ""
     """Why the cluster cannot heal during this fault. Empty if it can."""
+    traits: Trait = Trait.NONE
+    explained_by: tuple[Trait | str, ...] = ()
+    """Of a symptom: the traits and codes of the faults that explain it on every member."""
+    note: str = ""
+    """What the row of a blamed member says, where the code itself does not read well."""
 
+
+_UNREACHED = Trait.OUT_OF_REACH | Trait.CAN_FAIL_REQUESTS
+_STOPPED = Trait.STOPPED | Trait.CAN_FAIL_REQUESTS
+_SIDE_EFFECT = Trait.OF_A_MEMBER | Trait.BLAMELESS
+_ABSENT = (Trait.OUT_OF_REACH, Trait.STOPPED)
 
 # Among findings of one severity, this is the order: causes come before consequences.
 KINDS = {
     "peer-refuses": Kind(
         "warning", "{nodes} [is/are] refused by the other nodes",
         "Requests through {nodes} fail, or use data that the other nodes never see. The network is not at fault.",
-        "Give {nodes} the same settings as the other nodes."),
+        "Give {nodes} the same settings as the other nodes.",
+        traits=_UNREACHED | Trait.TELLS_WHAT_FAILS | Trait.NOTICED, note="refused"),
     "wrong-address": Kind(
         "warning", "The other nodes do not find {nodes} at the address of [its/their] --advertise",
         "Requests through {nodes} may fail, and [its/their] copies may miss writes.",
-        "Correct the --advertise of {nodes}, or open and forward that port."),
+        "Correct the --advertise of {nodes}, or open and forward that port.",
+        traits=_UNREACHED | Trait.TELLS_WHAT_FAILS | Trait.NOTICED),
     "seeds-unanswered": Kind(
         "warning", "{nodes} is alone: no seed in --join has ever answered",
         "If its cluster is running, this node serves other data, so keep clients away from it.",
-        "Check that --join names the gossip port (by default 7946) of a running node, and not its HTTP or peer port."),
+        "Check that --join names the gossip port (by default 7946) of a running node, and not its HTTP or peer port.",
+        traits=Trait.NOTICED),
     "cut-off": Kind(
         "critical", "Network partition: {nodes} [is/are] cut off from the other nodes",
         "Requests through {nodes} fail. Send clients to the other nodes.",
         f"Repair the network of {{nodes}} ({_PORTS}). Leave the other nodes running: they hold the data.",
-        "ZephyrPartition"),
+        "ZephyrPartition",
+        traits=_UNREACHED | Trait.NOTICED, note="cut off"),
     "members-awaited": Kind(
         "warning", "Waiting for {nodes}, which may have saved data",
         "Some keys may have too few live copies, so that their requests fail.",
-        "Start {nodes}. To go on without [its/their] data instead, run `zephyr evict {id}`."),
+        "Start {nodes}. To go on without [its/their] data instead, run `zephyr evict {id}`.",
+        traits=_UNREACHED, note="awaited"),
     "partition": Kind(
         "warning", "Network partition: {nodes} [is/are] running, but unreachable",
         "The nodes on this side keep working. Requests through {nodes} fail.",
         f"Repair the network between the two sides ({_PORTS}). The nodes then rejoin by themselves.",
-        "ZephyrPartition"),
+        "ZephyrPartition",
+        traits=_UNREACHED | Trait.NEEDS_HEALING | Trait.NOTICED, note="running, unreachable"),
     "crash-loop": Kind(
         "warning", "{nodes} [keeps/keep] crashing",
         "The other nodes keep working. Each crash drops the node's connections and its data.",
         "Read the log of {nodes} before each start. Exit code 137 usually means a lack of memory.",
-        "ZephyrNodeRestarts"),
+        "ZephyrNodeRestarts",
+        traits=_UNREACHED | Trait.NEEDS_HEALING | Trait.NOTICED, note="keeps crashing"),
     "node-exited": Kind(
         "warning", "{nodes} crashed or [was/were] killed",
         "The other nodes keep working, but some keys have fewer copies until the cluster has healed.",
-        "Find the reason in the log of {nodes}, and start [it/them] again."),
+        "Find the reason in the log of {nodes}, and start [it/them] again.",
+        traits=_UNREACHED | Trait.NEEDS_HEALING, note="exited"),
     "node-silent": Kind(
         "warning", "{nodes} stopped responding: dead, paused or unreachable",
         "The other nodes keep working, but some keys have fewer copies until the cluster has healed.",
-        "Check whether {nodes} [is/are] paused, powered off or disconnected. Resume or replace [it/them]."),
+        "Check whether {nodes} [is/are] paused, powered off or disconnected. Resume or replace [it/them].",
+        traits=_UNREACHED | Trait.NEEDS_HEALING | Trait.NOTICED, note="unresponsive"),
     "node-stopped": Kind(
         "warning", "{nodes} [was/were] stopped, and [has/have] not come back",
         "The other nodes keep working, but some keys have fewer copies.",
-        "Start {nodes} again. If a node is gone for good, add another, or run `zephyr evict {id}`."),
+        "Start {nodes} again. If a node is gone for good, add another, or run `zephyr evict {id}`.",
+        traits=_STOPPED, note="stopped"),
     "nodes-down": Kind(
         "info", "Healed, but {nodes} [is/are] down",
         "The running nodes have taken over, and serve all requests. The cache has less memory and CPU than before.",
@@ -81,83 +102,102 @@ KINDS = {
         "warning", "TCP between {nodes} and the other nodes is blocked",
         "Requests through {nodes} may fail, and [its/their] copies miss writes.",
         "Open the peer port of {nodes} (by default TCP 7846) in both directions, or correct --advertise.",
-        blocked="The missing copies cannot be restored without those connections."),
+        blocked="The missing copies cannot be restored without those connections.",
+        traits=Trait.NETWORK | Trait.CAN_FAIL_REQUESTS | Trait.TELLS_WHAT_FAILS | Trait.NOTICED, note="TCP blocked"),
     "broken-link": Kind(
         "warning", "A network link is broken between {nodes}",
         "Requests through these nodes may be slow or fail. The others are not affected.",
-        f"Check the routes and firewalls between {{nodes}} ({_PORTS})."),
+        f"Check the routes and firewalls between {{nodes}} ({_PORTS}).",
+        traits=Trait.NETWORK | Trait.CAN_FAIL_REQUESTS | Trait.NOTICED),
     "udp-blocked": Kind(
         "warning", "UDP between {nodes} and the other nodes is blocked",
         "Requests work. Gossip falls back to TCP, and notices changes later.",
-        "Open the gossip port of {nodes} (by default UDP 7946) in both directions."),
+        "Open the gossip port of {nodes} (by default UDP 7946) in both directions.",
+        traits=Trait.NETWORK | Trait.NOTICED, note="UDP blocked"),
     "unreliable-node": Kind(
         "warning", "{nodes} [is/are] losing packets",
         "Some requests are slow, and a few may time out.",
         "Check the network interface and links of {nodes}. Until then, `zephyr drain {id}` moves its keys away.",
-        "ZephyrMemberFlaps"),
+        "ZephyrMemberFlaps",
+        traits=Trait.NETWORK | Trait.CAN_FAIL_REQUESTS | Trait.TELLS_WHAT_FAILS | Trait.NOTICED,
+        note="lossy or stalling"),
     "etcd-unavailable": Kind(
         "warning", "etcd is down or unreachable",
         "Reads and writes work, but flushes fail, no new node can join, and dead nodes are not replaced.",
         "Get etcd running, or repair the network to it. Nodes reconnect by themselves.", "ZephyrEtcdAway",
-        blocked="Without etcd, no node can take over a dead one's keys, and flushes fail."),
+        blocked="Without etcd, no node can take over a dead one's keys, and flushes fail.",
+        traits=Trait.ETCD),
     "node-without-etcd": Kind(
         "warning", "{nodes} cannot reach etcd, although other nodes can",
         "Requests work as long as {nodes} can reach most other nodes.",
-        "Run `zephyr doctor` on {nodes}, and check --etcd and the route to etcd.", "ZephyrEtcdAway"),
+        "Run `zephyr doctor` on {nodes}, and check --etcd and the route to etcd.", "ZephyrEtcdAway",
+        traits=Trait.ETCD, note="cannot reach etcd"),
     "etcd-unusable": Kind(
         "warning", "etcd answers, but {nodes} cannot use it as configured",
         "Requests work, but nodes may be unable to join or leave.",
         "Run `etcdctl alarm list`, and `zephyr doctor` on {nodes}.", "ZephyrEtcdReadOnly",
-        blocked="Until etcd is usable, no node can take over a dead one's keys."),
+        blocked="Until etcd is usable, no node can take over a dead one's keys.",
+        traits=Trait.ETCD),
     "etcd-address-silent": Kind(
         "info", "An address in the --etcd of {nodes} does not answer",
         "Requests work, but a node that restarts knows only those addresses.",
-        "Start that member of etcd, or correct --etcd.", "ZephyrEtcdAway"),
+        "Start that member of etcd, or correct --etcd.", "ZephyrEtcdAway",
+        traits=Trait.BLAMELESS, explained_by=("etcd-unavailable", "node-without-etcd", "cut-off")),
     "wrong-clock": Kind(
         "warning", "The [clock/clocks] of {nodes} [is/are] wrong",
         "Writes through a node fail while its clock is over 250 ms off.",
-        "Repair the time service of {nodes}.", "ZephyrClockSkew"),
+        "Repair the time service of {nodes}.", "ZephyrClockSkew",
+        traits=Trait.CAN_FAIL_REQUESTS | Trait.TELLS_WHAT_FAILS | Trait.NOTICED, explained_by=("wrong-clock",)),
     "node-restarting": Kind(
         "warning", "{nodes} [is/are] restarting",
         "Requests work as long as a majority of each key's replicas is running.",
-        "Start {nodes} again. If a node is gone for good, run `zephyr evict {id}`.", "ZephyrMemberAway"),
+        "Start {nodes} again. If a node is gone for good, run `zephyr evict {id}`.", "ZephyrMemberAway",
+        traits=_STOPPED | Trait.BLAMELESS, note="stopped"),
     "requests-failing": Kind(
         "critical", "Valid requests are failing",
         "Applications get errors.", "Run `zephyr top --show errors`.", "ZephyrErrors"),
     "value-too-large": Kind(
         "warning", "Writes are refused because their values exceed --value-max",
         "Many clients hide this error, and go on reading the old value.",
-        "Find the client with `zephyr top --show errors`. Store smaller values, or raise --value-max."),
+        "Find the client with `zephyr top --show errors`. Store smaller values, or raise --value-max.",
+        traits=Trait.NOTICED),
     "requests-refused": Kind(
         "warning", "Many requests were refused or failed in the last minute",
         "Applications get errors, which their libraries may hide.",
         "Run `zephyr top --show errors`.", "ZephyrRequestsRefused"),
     "settings-differ": Kind(
         "info", "The nodes have different settings", "What a client gets may depend on the node that it asks.",
-        "During a rolling change, go on with it. Otherwise give all nodes the same value."),
+        "During a rolling change, go on with it. Otherwise give all nodes the same value.",
+        traits=Trait.NOTICED),
     "too-few-nodes": Kind(
         "warning", "The cluster has fewer nodes than --replicas",
-        "Requests work, but each key lacks a copy.", "Start more nodes, or lower --replicas.", "ZephyrTooFewNodes"),
+        "Requests work, but each key lacks a copy.", "Start more nodes, or lower --replicas.", "ZephyrTooFewNodes",
+        traits=Trait.BLAMELESS, explained_by=(Trait.OUT_OF_REACH, "node-stopped")),
     "views-disagree": Kind(
         "warning", "The cluster does not agree on the state of {nodes}",
         "Some requests may be slow.",
         "Wait half a minute: this is normal while nodes join or leave. Then run `zephyr views`.",
-        "ZephyrViewsDisagree"),
+        "ZephyrViewsDisagree",
+        traits=_SIDE_EFFECT),
     "no-status": Kind(
         "warning", "{nodes} did not report in time",
         "If a node is overloaded or failing, some requests are slow.",
-        "Look again in half a minute. If this stays, check the CPU load of the nodes.", "ZephyrLoopLags"),
+        "Look again in half a minute. If this stays, check the CPU load of the nodes.", "ZephyrLoopLags",
+        traits=_SIDE_EFFECT),
     "rings-differ": Kind(
         "warning", "The nodes use different rings",
         "Requests through a node with an older ring may be slow.",
-        "Wait a few seconds. If this stays, check the connections to etcd and to peers.", "ZephyrRingsDiffer"),
+        "Wait a few seconds. If this stays, check the connections to etcd and to peers.", "ZephyrRingsDiffer",
+        traits=_SIDE_EFFECT, explained_by=_ABSENT),
     "not-ready": Kind(
         "warning", "{nodes} [is/are] not ready",
-        "Load balancers send no requests there.", "Run `zephyr health --ready` on {nodes} for the reason."),
+        "Load balancers send no requests there.", "Run `zephyr health --ready` on {nodes} for the reason.",
+        traits=_SIDE_EFFECT, explained_by=_ABSENT),
     "rebalancing": Kind(
         "warning", "{nodes} [is/are] still copying data",
         "Requests work, but some keys may have fewer copies.",
-        "Wait before you stop another node.", "ZephyrCopiesMissing"),
+        "Wait before you stop another node.", "ZephyrCopiesMissing",
+        traits=_SIDE_EFFECT, explained_by=_ABSENT),
     "cannot-save": Kind(
         "warning", "The state [folder/folders] of {nodes} cannot store [its/their] data",
         "Requests work. Stopping one node is safe, since it hands its data off. Stopping all nodes may lose keys.",
@@ -169,10 +209,12 @@ KINDS = {
     "node-too-small": Kind(
         "warning", "{nodes} [has/have] too little memory",
         "Requests work, but many keys of {nodes} have fewer copies, so they survive fewer failures.",
-        "Restart {nodes} with as much --memory as the other nodes have, or with a lower --weight."),
+        "Restart {nodes} with as much --memory as the other nodes have, or with a lower --weight.",
+        traits=Trait.NOTICED, note="too little memory"),
     "thrashing": Kind(
         "warning", "The cache has too little memory: entries are evicted before they are read",
-        "Many reads miss.", "Raise --memory, or add nodes.", "ZephyrMemoryFarTooSmall"),
+        "Many reads miss.", "Raise --memory, or add nodes.", "ZephyrMemoryFarTooSmall",
+        traits=Trait.NOTICED, note="evicts early"),
     "memory-short": Kind(
         "warning", "{nodes} [is/are] near the memory limit of the container or machine",
         "Entries are evicted early, and the process may be killed.",
@@ -185,16 +227,20 @@ KINDS = {
         "Connections fail once it has expired.", "Replace its file.", "ZephyrCertificateExpires"),
     "copies-left-out": Kind(
         "info", "{nodes} had no memory for some copies",
-        "Another failure may lose those keys.", "Raise --memory, or add nodes.", "ZephyrMemoryFarTooSmall"),
+        "Another failure may lose those keys.", "Raise --memory, or add nodes.", "ZephyrMemoryFarTooSmall",
+        explained_by=("node-too-small",)),
     "busy": Kind(
         "info", "{nodes} [is/are] responding slowly",
-        "Some requests take longer.", "Run `zephyr top --show slow`, and check the CPU load.", "ZephyrSlow"),
+        "Some requests take longer.", "Run `zephyr top --show slow`, and check the CPU load.", "ZephyrSlow",
+        traits=Trait.BLAMELESS, explained_by=(Trait.OUT_OF_REACH, Trait.NETWORK, "busy")),
     "member-flapped": Kind(
         "info", "{nodes} [was/were] often suspected or restarted",
-        "Some requests may have been slow.", "Run `zephyr events --since 1h`.", "ZephyrMemberFlaps"),
+        "Some requests may have been slow.", "Run `zephyr events --since 1h`.", "ZephyrMemberFlaps",
+        traits=_SIDE_EFFECT),
     "setting-unusable": Kind(
         "info", "An address in a setting of {nodes} leads to the wrong place",
-        "The node serves without that address for now.", "Correct the address, or start what should listen there."),
+        "The node serves without that address for now.", "Correct the address, or start what should listen there.",
+        traits=Trait.NOTICED),
     "stranger-refused": Kind(
         "info", "Packets from outside the cluster are refused", "This cluster is not affected.",
         "If the sender is meant to join, give it the settings of the other nodes."),
@@ -217,13 +263,25 @@ KINDS = {
     "data-loss": Kind(
         "critical", "Data was lost",
         "Those keys are missing, or have an older value, until they are written again.",
-        "Flush the prefixes in which an older value would do harm.", "ZephyrDataLost"),
+        "Flush the prefixes in which an older value would do harm.", "ZephyrDataLost",
+        traits=Trait.LOST_DATA),
     "started-empty": Kind(
         "info", "Started empty, after all nodes were stopped",
         "Keys from before the stop are missing until they are written again.",
         "To keep the data next time, give each node a --state-dir that outlasts the stop. "
-        "With Compose, add deploy/keep-state.yml, and use `stop` instead of `down`."),
+        "With Compose, add deploy/keep-state.yml, and use `stop` instead of `down`.",
+        traits=Trait.LOST_DATA),
 }  # fmt: skip
+
+
+def has_trait(code: str, trait: Trait) -> bool:
+    """Return whether the findings of a code have a trait, or one of several."""
+    return bool(KINDS[code].traits & trait)
+
+
+def explains(cause: str, symptom: str) -> bool:
+    """Return whether a fault of one code explains the symptoms of another code on every member."""
+    return any(has_trait(cause, it) if isinstance(it, Trait) else cause == it for it in KINDS[symptom].explained_by)
 
 
 class Cause(NamedTuple):

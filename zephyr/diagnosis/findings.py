@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from zephyr.diagnosis.absences import of_absences, of_startup_waits
 from zephyr.diagnosis.advice import with_settings_named
-from zephyr.diagnosis.catalogue import Cause, finding
+from zephyr.diagnosis.catalogue import Cause, explains, finding, has_trait
 from zephyr.diagnosis.differences import of_differences
 from zephyr.diagnosis.losses import of_losses
 from zephyr.diagnosis.memory import of_small_nodes, of_thrashing
@@ -21,31 +21,8 @@ from zephyr.diagnosis.seeds import of_seeds, of_unusable_settings
 from zephyr.diagnosis.services import of_clocks, of_etcd
 from zephyr.diagnosis.survey import Survey
 from zephyr.diagnosis.symptoms import Symptom, Symptoms
+from zephyr.diagnosis.traits import Trait
 from zephyr.documents.cluster import Finding
-
-_SETUP = {"peer-refuses", "wrong-address"}
-_ABSENCES = _SETUP | {"cut-off", "partition", "crash-loop", "node-exited", "node-silent", "members-awaited"}
-_STOPS = {"node-restarting", "node-stopped"}
-_NETWORK = {"tcp-blocked", "broken-link", "udp-blocked", "unreliable-node"}
-_OF_A_MEMBER = {"views-disagree", "no-status", "rings-differ", "not-ready", "rebalancing", "member-flapped"}
-"""The symptoms that any fault of their member explains."""
-_EXPLAINED_BY = {
-    "rebalancing": _ABSENCES | _STOPS,
-    "rings-differ": _ABSENCES | _STOPS,
-    "not-ready": _ABSENCES | _STOPS,
-    "too-few-nodes": _ABSENCES | {"node-stopped"},
-    "busy": _ABSENCES | _NETWORK | {"busy"},
-    "etcd-address-silent": {"etcd-unavailable", "node-without-etcd", "cut-off"},
-    "wrong-clock": {"wrong-clock"},
-    "copies-left-out": {"node-too-small"},
-}
-"""The symptoms that these faults explain on every member."""
-_BLAMELESS = _OF_A_MEMBER | {"node-restarting", "too-few-nodes", "busy", "etcd-address-silent"}
-"""The symptoms that healthy members show too, when the fault is elsewhere."""
-_OF_MEMORY = {"thrashing", "node-too-small"}
-_NOTICED = (_ABSENCES | _NETWORK | _OF_MEMORY | {"wrong-clock", "value-too-large"}) - {"node-exited", "members-awaited"}
-_NOTICED |= {"seeds-unanswered", "settings-differ", "setting-unusable"}
-"""The faults that may show no symptom, and so get a notice of their own."""
 
 
 class Diagnosis(NamedTuple):
@@ -55,14 +32,14 @@ class Diagnosis(NamedTuple):
     """In the order of `zephyr.diagnosis.ranking`."""
     problems: list[str]
     notices: list[str]
-    """The symptoms, which call members by their ids, and then the summaries of the faults in `_NOTICED`."""
+    """The symptoms, which call members by their ids, and then the summaries of the faults that are `NOTICED`."""
 
 
 def diagnose(survey: Survey) -> Diagnosis:
     """Return all that is wrong with the cluster, as far as one node can tell."""
     causes = _causes(survey)
     faults = sorted((cause.finding for cause in causes), key=rank)
-    noticed = [found["summary"] for found in faults if found["code"] in _NOTICED and not found["past"]]
+    noticed = [found["summary"] for found in faults if has_trait(found["code"], Trait.NOTICED) and not found["past"]]
     symptoms = Symptoms(survey, name=str)
     findings = [with_settings_named(survey, found) for found in (*faults, *_of_unexplained(survey, causes))]
     findings, failures = with_outage(survey, findings)
@@ -95,8 +72,10 @@ def _of_unexplained(survey: Survey, causes: Sequence[Cause]) -> Iterator[Finding
     problems = list(symptoms.problems())
     by_code: defaultdict[str, list[Symptom]] = defaultdict(list)
     for symptom in (*problems, *symptoms.notices()):
-        is_of_a_fault = symptom.code in _OF_A_MEMBER and affected.issuperset(symptom.nodes)
-        if symptom.code and not is_of_a_fault and codes.isdisjoint(_EXPLAINED_BY.get(symptom.code, ())):
+        if not symptom.code:
+            continue
+        is_of_a_fault = has_trait(symptom.code, Trait.OF_A_MEMBER) and affected.issuperset(symptom.nodes)
+        if not is_of_a_fault and not any(explains(code, symptom.code) for code in codes):
             by_code[symptom.code].append(symptom)
     for code, alike in by_code.items():
         evidence = (each.evidence or each.text for each in alike)
@@ -106,7 +85,7 @@ def _of_unexplained(survey: Survey, causes: Sequence[Cause]) -> Iterator[Finding
         if code == "state-file":  # Its symptoms have little in common, and each names its reason.
             more = f", and {len(alike) - 1} more like it" if len(alike) > 1 else ""
             found["summary"] = alike[0].text + more
-        if code in _BLAMELESS:
+        if has_trait(code, Trait.BLAMELESS):
             found["nodes"] = []
         found["past"] = code == "member-flapped"
         yield found

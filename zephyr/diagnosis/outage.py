@@ -15,24 +15,17 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 
-from zephyr.diagnosis.catalogue import finding
+from zephyr.diagnosis.catalogue import finding, has_trait
 from zephyr.diagnosis.ranking import rank
 from zephyr.diagnosis.requests import failing_reasons
 from zephyr.diagnosis.survey import APART_MAX_S, Survey, ring_of
+from zephyr.diagnosis.traits import Trait
 from zephyr.documents.cluster import Finding
 from zephyr.protocol.model import NodeId
 
 UNCONFIRMED_S = 1.0
 """A request waits so long for a confirmation."""
 FAILING = "Some requests are failing."
-_ABSENCES = {
-    "cut-off", "partition", "crash-loop", "node-exited", "node-silent", "node-stopped", "members-awaited",
-    "node-restarting",
-}  # fmt: skip
-_OF_ETCD = {"etcd-unavailable", "node-without-etcd", "etcd-unusable"}
-_SAY_WHAT_FAILS = {"peer-refuses", "wrong-address", "tcp-blocked", "unreliable-node", "wrong-clock"}
-_CAUSES = _ABSENCES | _SAY_WHAT_FAILS | {"broken-link"}
-_OF_DATA = {"data-loss", "started-empty"}
 _OF_FLUSHES = {"cannot-flush", "flush-unconfirmed"}
 _OF_OWNERS = {"unavailable", "outcome-unknown"}
 """The reasons for which requests fail when owners do not answer. Load has others."""
@@ -53,7 +46,7 @@ def with_outage(survey: Survey, findings: Sequence[Finding]) -> tuple[list[Findi
         findings = [cause, *(found for found in findings if found is not failing and found is not cause)]
     if impact := outage or (FAILING if failing else owners.doubt()):
         for found in findings:
-            if found["severity"] != "critical" and found["code"] not in _OF_DATA:
+            if found["severity"] != "critical" and not has_trait(found["code"], Trait.LOST_DATA):
                 found["impact"] = impact
     return list(findings), impact
 
@@ -148,15 +141,17 @@ def _cause(survey: Survey, findings: Sequence[Finding], owners: _Owners) -> Find
     """Return the finding that explains the failures best. It is a new one if none names the owners that are silent."""
     reasons, ranked = failing_reasons(survey), sorted(findings, key=rank)
 
-    def first(codes: Collection[str]) -> Finding | None:
-        return next((found for found in ranked if found["code"] in codes and not found["past"]), None)
+    def first(trait: Trait) -> Finding | None:
+        return next((found for found in ranked if has_trait(found["code"], trait) and not found["past"]), None)
 
     needs_etcd = bool(owners.unconfirmed) or not _OF_FLUSHES.isdisjoint(reasons)
-    if (cause := first(_CAUSES) or first(_OF_ETCD if needs_etcd else ())) or _OF_OWNERS.isdisjoint(reasons):
+    cause = first(Trait.CAN_FAIL_REQUESTS) or first(Trait.ETCD if needs_etcd else Trait.NONE)
+    if cause or _OF_OWNERS.isdisjoint(reasons):
         return cause
     if silent := sorted((owners.down | owners.doubtful).intersection(survey.entries) - survey.views.keys()):
         evidence = (f"{survey.name(member)} did not respond: {survey.entries[member]['reason']}" for member in silent)
-        return first({"no-status"}) or finding(survey, "no-status", silent, evidence) | {"nodes": []}
+        known = next((found for found in ranked if found["code"] == "no-status"), None)
+        return known or finding(survey, "no-status", silent, evidence) | {"nodes": []}
     healed = (found for found in ranked if found["present"] and found["still_down"])
     return next(healed, None) if _has_just_healed(survey, min(reasons.values())) else None
 
@@ -178,5 +173,5 @@ def _blame(cause: Finding, outage: str, owners: _Owners) -> None:
         cause["summary"] = outage.removesuffix(".")
     if cause["severity"] != "critical":
         cause["severity"] = "critical"
-        own = f" {cause['impact']}" if cause["code"] in _SAY_WHAT_FAILS else ""
+        own = f" {cause['impact']}" if has_trait(cause["code"], Trait.TELLS_WHAT_FAILS) else ""
         cause["impact"] = f"{outage or FAILING}{own}"

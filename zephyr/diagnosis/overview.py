@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from zephyr.config import SLOTS
+from zephyr.diagnosis.catalogue import KINDS
 from zephyr.diagnosis.findings import Diagnosis
 from zephyr.diagnosis.load import node_loads, total_load
 from zephyr.diagnosis.memory import evicting_owners
@@ -14,15 +15,6 @@ from zephyr.diagnosis.survey import Survey, is_member
 from zephyr.documents.cluster import Finding
 from zephyr.documents.overview import CopyState, NodeLoad, Overview, OverviewRow, Redundancy, RingRole, Status
 from zephyr.documents.views import MemberRow, Views
-
-_NOTES = {
-    "cut-off": "cut off", "partition": "running, unreachable", "crash-loop": "keeps crashing", "node-exited": "exited",
-    "node-silent": "unresponsive", "tcp-blocked": "TCP blocked", "udp-blocked": "UDP blocked",
-    "unreliable-node": "lossy or stalling", "node-without-etcd": "cannot reach etcd", "node-restarting": "stopped",
-    "node-stopped": "stopped", "peer-refuses": "refused",
-    "members-awaited": "awaited", "node-too-small": "too little memory", "thrashing": "evicts early",
-}  # fmt: skip
-"""What the row of a blamed member says, where the code itself does not read well."""
 
 
 def overview(survey: Survey, diagnosis: Diagnosis, slots_by_copies: Sequence[int], needed: int) -> Overview:
@@ -92,9 +84,13 @@ def _row(survey: Survey, row: MemberRow, faults: Sequence[Finding], load: NodeLo
         "disagrees": is_comparable and (gossip == "alive") != (etcd == "registered"),
         "severity": fault["severity"] if fault and not fault["past"] else None,
         "still_down": fault is not None and fault["still_down"],
-        "note": _NOTES.get(fault["code"], fault["code"].replace("-", " ")) if fault else _remark(survey, row, faults),
+        "note": _note(fault["code"]) if fault else _remark(survey, row, faults),
         "load": load,
     }
+
+
+def _note(code: str) -> str:
+    return KINDS[code].note or code.replace("-", " ")
 
 
 def _remark(survey: Survey, row: MemberRow, faults: Sequence[Finding]) -> str:

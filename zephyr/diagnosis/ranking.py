@@ -11,14 +11,14 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import get_args
 
-from zephyr.diagnosis.catalogue import KINDS
+from zephyr.diagnosis.catalogue import KINDS, has_trait
 from zephyr.diagnosis.split_brain import WARNING as SPLIT_BRAIN
 from zephyr.diagnosis.survey import Survey
+from zephyr.diagnosis.traits import Trait
 from zephyr.diagnosis.vacancies import nodes_down
 from zephyr.documents.cluster import Finding, Severity
 
 _ORDER = {code: index for index, code in enumerate(KINDS)}
-_HEALED_BY_THE_OTHERS = {"partition", "crash-loop", "node-exited", "node-silent"}
 
 
 def rank(found: Finding) -> tuple[bool, bool, bool, int, bool, int]:
@@ -62,7 +62,7 @@ def _mildness(found: Finding) -> int:
 
 
 def _needs_healing(survey: Survey, found: Finding) -> bool:
-    if found["code"] not in _HEALED_BY_THE_OTHERS:
+    if not has_trait(found["code"], Trait.NEEDS_HEALING):
         return False
     ring = survey.own["ring"]
     absent = found["sides"][1] if found["sides"] else found["nodes"]
