@@ -62,7 +62,7 @@ def test_no_key_lacks_a_copy_once_only_the_lease_of_a_dead_member_is_left():
     documents = Documents().lose("n5", exited=True)
     assert "have fewer copies" in documents.diagnosis().findings[0]["impact"]
     [found] = documents.remove("n5", has_lease=True).diagnosis().findings
-    assert found["impact"] == "The other nodes have taken over its keys."
+    assert found["impact"] == "Requests work. The other nodes have taken over its keys."
 
 
 def test_a_node_that_is_cut_off_advises_no_restart():

@@ -1,18 +1,28 @@
 """What the findings may say while requests fail, and while an alert pages."""
 
+import ast
+import re
 from itertools import product
+from pathlib import Path
 
 import pytest
 
 from tests.support.api.surveys import NOW_MS, Documents
-from zephyr.chaos.sim.page_judge import ASSURANCE
+from zephyr.api.admin.health import health_page
+from zephyr.chaos.sim.page_judge import screen_of
 from zephyr.chaos.sim.paging import PAGING_RULES, paging
-from zephyr.diagnosis.catalogue import KINDS, finding
-from zephyr.diagnosis.outage import with_outage
+from zephyr.diagnosis import outage
+from zephyr.diagnosis.catalogue import KINDS, finding, has_trait
+from zephyr.diagnosis.outage import impact_of
+from zephyr.diagnosis.outlook import request_outlook
 from zephyr.diagnosis.ranking import lead
+from zephyr.diagnosis.traits import Trait
 from zephyr.documents.notices import notice_codes
 from zephyr.telemetry.causes import causes
 
+ASSURANCE = re.compile(
+    r"(?i)\b(requests|writes)( \w+){0,2} work\b|\bkeeps? working|\bserves? all\b|(is|are) (serving|not affected)"
+)
 FAILED = [{"command": "GET", "reason": "unavailable", "recent": 1, "age_s": 1.0}]
 
 
@@ -39,80 +49,95 @@ STATES = {
 }
 
 
+def outlook_of(documents):
+    return request_outlook(documents.survey()).requests
+
+
 def lead_of(documents):
     return lead(documents.survey(), documents.diagnosis().findings)
 
 
-def test_a_finding_says_that_requests_work_exactly_if_two_of_three_owners_are_fine():
+def test_requests_work_exactly_if_two_of_three_owners_are_fine():
     for states in product(STATES, repeat=2):
         documents = Documents(3)
         for member, state in zip(("n2", "n3"), states, strict=True):
             STATES[state](documents, member)
-        survey = documents.survey()
-        [found], _ = with_outage(survey, [finding(survey, "cannot-save", ["n1"], [])])
-        assert bool(ASSURANCE.search(found["impact"])) == ("fine" in states), states
+        are_down = set(states) <= {"stopped", "dead", "unconfirmed"}
+        assert outlook_of(documents) == ("work" if "fine" in states else "fail" if are_down else "may-fail"), states
 
 
-@pytest.mark.parametrize(("lost_one", "does_one_hang"), list(product(("", "dead", "restarted"), (False, True))))
-def test_a_hung_owner_can_fail_requests_while_the_ring_changes_after_a_death(lost_one, does_one_hang):
+@pytest.mark.parametrize(("fifth", "does_one_hang"), list(product(("dead", "restarted", "joining"), (False, True))))
+def test_a_hung_owner_can_fail_requests_while_the_ring_changes_after_a_death(fifth, does_one_hang):
     documents = Documents(5)
-    if lost_one == "dead":
+    if fifth == "dead":
         documents.lose("n5")
-    if lost_one:
-        documents.remove("n5", has_lease=lost_one == "restarted")
+    documents.remove("n5", has_lease=fifth != "dead")
     if does_one_hang:
         hang(documents, "n2")
-    documents.ring.update(step="copy", former=["n1", "n2", "n3", "n4"])
-    assert bool(with_outage(documents.survey(), [])[1]) == (bool(lost_one) and does_one_hang)
+    lost = [] if fifth == "joining" else ["n5"]
+    documents.ring.update(step="copy", former=["n1", "n2", "n3", "n4"], former_lost=lost)
+    assert outlook_of(documents) == ("may-fail" if lost and does_one_hang else "work")
 
 
-@pytest.mark.parametrize(("fault", "does_one_copy"), list(product(("", "dead", "hung"), (False, True))))
-def test_a_previous_owner_that_copies_can_fail_requests_while_a_failed_one_keeps_its_place(fault, does_one_copy):
+@pytest.mark.parametrize(("fault", "behind"), list(product(("fine", "dead", "hung"), (0, 9, None))))
+def test_an_owner_that_copies_is_doubted_unless_it_says_that_no_read_needs_those_slots_yet(fault, behind):
     documents = Documents(4)
-    if fault == "dead":
-        documents.lose("n4")
-    elif fault:
-        STATES[fault](documents, "n4")
-    if does_one_copy:
-        STATES["catching up"](documents, "n2")
+    STATES[fault](documents, "n4")
+    documents.infos["n2"].update(slots_pending=9, slots_behind=behind)
     documents.ring.update(step="copy", former=["n1", "n2", "n3", "n4"])
-    assert bool(with_outage(documents.survey(), [])[1]) == (bool(fault) and does_one_copy)
+    assert outlook_of(documents) == ("work" if fault == "fine" or behind == 0 else "may-fail")
 
 
-def test_so_can_one_beside_a_hung_owner_that_only_the_previous_ring_has():
+def test_so_is_one_beside_a_hung_owner_that_only_the_previous_ring_has():
     documents = Documents(4)
     hang(documents, "n4")
     STATES["catching up"](documents, "n2")
     documents.ring.update(step="copy", former=["n1", "n2", "n4"])
     survey = documents.survey()
     survey.rows["n4"]["in_ring"] = False
-    assert with_outage(survey, [])[1] == "Some requests may fail until the ring has changed."
+    assert request_outlook(survey).sentence == "Some requests may fail until the ring has changed."
 
 
-@pytest.mark.parametrize("are_ready", [True, False])
-def test_previous_owners_that_have_never_been_in_sync_can_fail_requests(are_ready):
-    documents = Documents(3)
-    for member in ("n2", "n3"):
-        STATES["catching up"](documents, member)
-        documents.infos[member]["ready"] = are_ready
-    documents.ring.update(step="copy", former=["n1", "n2", "n3"])
-    assert bool(with_outage(documents.survey(), [])[1]) != are_ready
-
-
-def test_so_can_unconfirmed_owners_that_only_the_previous_ring_has():
+def test_unconfirmed_owners_that_only_the_previous_ring_has_can_fail_requests():
     documents = Documents(4)
     documents.ring.update(step="switch", former=["n2", "n3", "n4"])
     survey = documents.survey()
     for member in ("n3", "n4"):
         survey.rows[member]["in_ring"], survey.views[member]["unconfirmed_s"] = False, 5.0
-    assert with_outage(survey, [])[1] == "Some requests may fail until the ring has changed."
+    assert request_outlook(survey).sentence == "Some requests may fail until the ring has changed."
 
 
 def test_no_kind_of_finding_says_that_requests_work_while_they_fail():
     survey = stop(Documents(3), "n2", "n3").survey()
-    for code in KINDS:
-        [found], _ = with_outage(survey, [finding(survey, code, ["n2"], [])])
-        assert not ASSURANCE.search(found["impact"]), code
+    outlook = request_outlook(survey)
+    for code, blocks_healing in product(KINDS, (False, True)):
+        impact = impact_of(survey, finding(survey, code, ["n2"], []) | {"blocks_healing": blocks_healing}, outlook)
+        assert not ASSURANCE.search(impact), code
+        assert impact.startswith("Requests fail until n2 or n3 is started.") != has_trait(code, Trait.LOST_DATA), code
+
+
+def test_no_rule_words_an_assurance_of_its_own():
+    for path in Path(outage.__file__).parent.glob("*.py"):
+        if path.stem not in ("outlook", "outage", "overview"):
+            tree = ast.parse(path.read_text())
+            docstrings = {node.value for node in ast.walk(tree) if isinstance(node, ast.Expr)}
+            texts = (node for node in ast.walk(tree) if isinstance(node, ast.Constant) and node not in docstrings)
+            assert [node.value for node in texts if ASSURANCE.search(str(node.value))] == [], path.name
+
+
+def test_the_page_is_not_green_while_requests_may_fail_for_no_known_fault():
+    documents = Documents(3)
+    for views in documents.views.values():
+        views["authority"] = "both"
+    for status in ("healthy", "healthy", "info"):
+        assert screen_of("n1", list(documents.survey().entries.values())).overview["status"] == status
+        documents.sees("n1", "n3" if documents.views["n1"]["observations"]["peers"] else "n2", disconnected_s=0.1)
+
+
+def test_health_has_the_value_that_the_findings_put_into_words():
+    for stopped, requests, words in (("n3", "work", "Requests work. "), ("n2 n3", "fail", "Requests fail until ")):
+        health = health_page("n1", list(stop(Documents(3), *stopped.split()).survey().entries.values()), [])
+        assert (health["requests"], health["lead"]["impact"][: len(words)]) == (requests, words)
 
 
 @pytest.mark.parametrize(
@@ -142,7 +167,7 @@ def test_the_nodes_of_one_zone_hold_one_copy():
     for zones, fails in (("abcc", False), ("aabc", True)):
         for row, zone in zip(survey.rows.values(), zones, strict=True):
             row["zone"] = zone
-        assert bool(with_outage(survey, [])[1]) == fails
+        assert request_outlook(survey).requests == ("fail" if fails else "work")
 
 
 def test_a_cluster_whose_writes_need_all_owners_fails_without_one():

@@ -31,6 +31,7 @@ def is_fault(form):
 
 def test_no_pair_of_findings_hides_a_present_fault_or_is_green_beside_one():
     documents = Documents().lose("n4", "n5")
+    documents.infos["n1"]["replicas"] = 5  # Requests work without the two, so only the findings decide.
     for views in documents.views.values():
         views.update(authority="gossip", etcd={"state": "off"})
     for row in documents.rows.values():

@@ -55,6 +55,7 @@ class Tally:
 
     def __init__(self) -> None:
         self.played = self.expected = 0
+        self._looks = self._needless_doubts = 0
         self.failures: Counter[str] = Counter()
         self.moments: Counter[str] = Counter()
         self._excuses: Counter[Excuse] = Counter()
@@ -66,6 +67,8 @@ class Tally:
             self._refusals[re.sub(r"\bn\d\b", "a node", result.refusal)] += 1
             return
         self.played += 1
+        self._looks += result.looks
+        self._needless_doubts += result.needless_doubts
         self.moments.update({step.when for step in result.sequence.steps})
         self._excuses.update(result.excuses)
         if failure := surprise(result.sequence, result.failure):
@@ -85,6 +88,7 @@ class Tally:
         ):
             if counts:
                 print(f"\n{title}", *(f"{count:8}  {name}" for name, count in sorted(counts.items())), sep="\n")
+        print(f"\nThe page doubted requests that worked in {self._needless_doubts} of {self._looks} looks")
 
 
 def replay_command(sequence: Sequence) -> str:

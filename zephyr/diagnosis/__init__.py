@@ -12,7 +12,8 @@
     network     members that are reached badly: blocked ports, broken links, lost packets and stalls
     services    etcd and the clocks
     requests    requests that fail or are refused
-    outage      whether requests fail, which finding is the cause, and what the others may then say
+    outlook     whether requests work, may fail, or fail
+    outage      which finding is the cause of failures, and what each one says about requests
     load        the requests of the last seconds, in total and at each node
     memory      a cache that thrashes, and nodes that are too small
     losses      the reports of lost data

@@ -16,10 +16,10 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 
-from zephyr.diagnosis.catalogue import Cause, finding
+from zephyr.diagnosis.catalogue import KINDS, Cause, finding
 from zephyr.diagnosis.split_brain import rivals, warn
 from zephyr.diagnosis.survey import APART_MAX_S, Survey
-from zephyr.diagnosis.vacancies import HEALED, PRESENT_S, vacancies
+from zephyr.diagnosis.vacancies import NODES_DOWN, PRESENT_S, vacancies
 from zephyr.documents.cluster import Finding
 from zephyr.documents.views import MemberRow
 from zephyr.protocol.model import NodeId
@@ -42,7 +42,7 @@ def of_absences(survey: Survey, explained: set[NodeId]) -> Iterator[Cause]:
     exited = {member for member in lost - running if _exit_observers(survey, member)}
     looping = {member for member in survey.rows if len(_exit_ages_s(survey, member)) >= LOOP_EXITS} - running
     yield from _of_crash_loops(survey, looping, lost)
-    yield from _of_deaths(survey, "node-exited", exited - looping, lost)
+    yield from _of_deaths(survey, "node-exited", exited - looping)
     silent = lost - exited - looping
     writing = rivals(survey, silent)
     for cause in _of_silence(survey, silent, running, lost, writing):
@@ -63,7 +63,7 @@ def _of_silence(
         yield split
         silent = silent - may_run
     dead = {member for member in silent if _is_dead(survey.rows[member])}
-    yield from _of_deaths(survey, "node-silent", dead, lost, writing)
+    yield from _of_deaths(survey, "node-silent", dead, writing)
 
 
 def of_startup_waits(survey: Survey) -> Iterator[Cause]:
@@ -76,7 +76,7 @@ def of_startup_waits(survey: Survey) -> Iterator[Cause]:
             f"The wait ends in {min(wait['left_s'] or 0 for wait in waits.values()):.0f} s, with --restart-grace",
         ]
         found = finding(survey, "members-awaited", awaited, evidence)
-        yield Cause(_with_quorum(survey, found, awaited), awaited | waits.keys())
+        yield Cause(found, awaited | waits.keys())
 
 
 # --- the state of one member ------------------------------------------------------------------------------
@@ -171,7 +171,7 @@ def _of_split(survey: Survey, lost: set[NodeId], running: set[NodeId], gone: set
             return None if len(here) > len(there) or not has_verdict else _of_small_side(survey, here, there)
         found = finding(survey, "partition", lost, _split_evidence(survey, here, lost), age_s=_age_s(survey, lost))
         found["sides"] = [sorted(members - lost), sorted(lost)]
-        return Cause(_with_quorum(survey, found, lost | gone), members)
+        return Cause(found, members)
     return _of_small_side(survey, here, there) if has_verdict or running else None
 
 
@@ -187,7 +187,7 @@ def _of_small_side(survey: Survey, here: set[NodeId], there: set[NodeId]) -> Cau
         found = finding(
             survey, "node-silent", there, evidence, age_s=age_s,
             summary="Either this side is cut off, or {nodes} [is/are] dead",
-            impact="Requests through this side may fail, or miss the other side's writes.",
+            impact="This side may miss the other side's writes.",
             next_step="Ask {nodes} directly before you restart anything. If you get an answer, repair the network.",
         )  # fmt: skip
         found["nodes"] = []
@@ -232,24 +232,20 @@ def _of_crash_loops(survey: Survey, looping: set[NodeId], lost: set[NodeId]) -> 
         summary = "" if members is current else "{nodes} crashed repeatedly"
         age_s = max(max(ages_s[member]) for member in members)
         found = finding(survey, "crash-loop", members, evidence, age_s=age_s, summary=summary)
-        yield Cause(_with_quorum(survey, found, lost), members) if members is current else _past(found)
+        yield Cause(found, members) if members is current else _past(found)
 
 
-def _of_deaths(
-    survey: Survey, code: str, dead: set[NodeId], lost: set[NodeId], writing: Collection[NodeId] = ()
-) -> Iterator[Cause]:
+def _of_deaths(survey: Survey, code: str, dead: set[NodeId], writing: Collection[NodeId] = ()) -> Iterator[Cause]:
     current = {member for member in dead if _is_listed(survey.rows[member]) or _is_healing(survey, member)}
     is_short = len(survey.own["ring"]["owners"]) < survey.replicas
-    impact = "The other nodes keep working, but each key lacks a copy until another node joins." if is_short else ""
+    impact = "Each key lacks a copy until another node joins." if is_short else ""
     if not any(survey.rows[member]["in_ring"] or _is_healing(survey, member) for member in dead):
         impact = "The other nodes have taken over [its/their] keys."
-    if not dead.isdisjoint(writing):
-        current |= dead.intersection(writing)
-        impact = "This side keeps working."
+    current |= dead.intersection(writing)
     if current:
         evidence = _death_evidence(survey, current)
         found = finding(survey, code, current, evidence, age_s=_age_s(survey, current), impact=impact)
-        yield Cause(_with_quorum(survey, found, lost), current)
+        yield Cause(found, current)
     yield from _of_healed_deaths(survey, code, dead - current)
 
 
@@ -331,18 +327,5 @@ def _death_evidence(survey: Survey, dead: set[NodeId]) -> Iterator[str]:
 def _past(found: Finding) -> Cause:
     found["past"] = True
     found["severity"] = "info"
-    found["impact"] = HEALED
+    found["impact"] = KINDS[NODES_DOWN].impact if found["still_down"] else ""
     return Cause(found)
-
-
-def _with_quorum(survey: Survey, found: Finding, lost: set[NodeId]) -> Finding:
-    """Make a finding critical if so many owners are missing that some keys have no majority."""
-    owners = [row for row in survey.rows.values() if row["in_ring"]]
-    copies = min(survey.replicas, len(owners))
-    missing = [row for row in owners if row["id"] in lost or row["id"] in survey.restarting]
-    has_one_in_each_zone = len({row.get("zone") for row in owners}) >= copies
-    missing_max = len({row.get("zone") for row in missing}) if has_one_in_each_zone else len(missing)
-    if missing and 2 * missing_max >= copies:
-        found["severity"] = "critical"
-        found["impact"] = "Some keys have too few live copies. Their requests fail until other nodes take over."
-    return found

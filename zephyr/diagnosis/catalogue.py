@@ -22,11 +22,12 @@ class Kind(NamedTuple):
     severity: Severity
     summary: str
     impact: str
+    """What holds beside any other fault. So it never says that requests work: `zephyr.diagnosis.outlook` does."""
     next_step: str
     alert: str = ""
     """The alert whose entry in the runbook it shares. Without one, the entry is named after the code."""
     blocked: str = ""
-    """Why the cluster cannot heal during this fault. Empty if it can."""
+    """The impact while this fault keeps the cluster from healing. Empty if it cannot."""
     traits: Trait = Trait.NONE
     explained_by: tuple[Trait | str, ...] = ()
     """Of a symptom: the traits and codes of the faults that explain it on every member."""
@@ -55,63 +56,63 @@ KINDS = {
         "warning", "{nodes} is alone: no seed in --join has ever answered",
         "If its cluster is running, this node serves other data, so keep clients away from it.",
         "Check that --join names the gossip port (by default 7946) of a running node, and not its HTTP or peer port.",
-        traits=Trait.NOTICED),
+        traits=Trait.TELLS_WHAT_FAILS | Trait.NOTICED),
     "cut-off": Kind(
         "critical", "Network partition: {nodes} [is/are] cut off from the other nodes",
-        "Requests through {nodes} fail. Send clients to the other nodes.",
+        "Send clients to the other nodes.",
         f"Repair the network of {{nodes}} ({_PORTS}). Leave the other nodes running: they hold the data.",
         "ZephyrPartition",
-        traits=_UNREACHED | Trait.NOTICED, note="cut off"),
+        traits=_UNREACHED | Trait.TELLS_WHAT_FAILS | Trait.NOTICED, note="cut off"),
     "members-awaited": Kind(
         "warning", "Waiting for {nodes}, which may have saved data",
-        "Some keys may have too few live copies, so that their requests fail.",
+        "Some keys may have fewer copies.",
         "Start {nodes}. To go on without [its/their] data instead, run `zephyr evict {id}`.",
         traits=_UNREACHED, note="awaited"),
     "partition": Kind(
         "warning", "Network partition: {nodes} [is/are] running, but unreachable",
-        "The nodes on this side keep working. Requests through {nodes} fail.",
+        "Requests through {nodes} fail.",
         f"Repair the network between the two sides ({_PORTS}). The nodes then rejoin by themselves.",
         "ZephyrPartition",
-        traits=_UNREACHED | Trait.NEEDS_HEALING | Trait.NOTICED, note="running, unreachable"),
+        traits=_UNREACHED | Trait.TELLS_WHAT_FAILS | Trait.NEEDS_HEALING | Trait.NOTICED, note="running, unreachable"),
     "crash-loop": Kind(
         "warning", "{nodes} [keeps/keep] crashing",
-        "The other nodes keep working. Each crash drops the node's connections and its data.",
+        "Each crash drops the node's connections and its data.",
         "Read the log of {nodes} before each start. Exit code 137 usually means a lack of memory.",
         "ZephyrNodeRestarts",
         traits=_UNREACHED | Trait.NEEDS_HEALING | Trait.NOTICED, note="keeps crashing"),
     "node-exited": Kind(
         "warning", "{nodes} crashed or [was/were] killed",
-        "The other nodes keep working, but some keys have fewer copies until the cluster has healed.",
+        "Some keys have fewer copies.",
         "Find the reason in the log of {nodes}, and start [it/them] again.",
         traits=_UNREACHED | Trait.NEEDS_HEALING, note="exited"),
     "node-silent": Kind(
         "warning", "{nodes} stopped responding: dead, paused or unreachable",
-        "The other nodes keep working, but some keys have fewer copies until the cluster has healed.",
+        "Some keys have fewer copies.",
         "Check whether {nodes} [is/are] paused, powered off or disconnected. Resume or replace [it/them].",
         traits=_UNREACHED | Trait.NEEDS_HEALING | Trait.NOTICED, note="unresponsive"),
     "node-stopped": Kind(
         "warning", "{nodes} [was/were] stopped, and [has/have] not come back",
-        "The other nodes keep working, but some keys have fewer copies.",
+        "Some keys have fewer copies.",
         "Start {nodes} again. If a node is gone for good, add another, or run `zephyr evict {id}`.",
         traits=_STOPPED, note="stopped"),
     "nodes-down": Kind(
         "info", "Healed, but {nodes} [is/are] down",
-        "The running nodes have taken over, and serve all requests. The cache has less memory and CPU than before.",
+        "The running nodes have taken over, but the cache has less memory and CPU than before.",
         "Start or replace {nodes}."),
     "tcp-blocked": Kind(
         "warning", "TCP between {nodes} and the other nodes is blocked",
         "Requests through {nodes} may fail, and [its/their] copies miss writes.",
         "Open the peer port of {nodes} (by default TCP 7846) in both directions, or correct --advertise.",
-        blocked="The missing copies cannot be restored without those connections.",
+        blocked="Some keys have fewer copies, which cannot be restored without those connections.",
         traits=Trait.NETWORK | Trait.CAN_FAIL_REQUESTS | Trait.TELLS_WHAT_FAILS | Trait.NOTICED, note="TCP blocked"),
     "broken-link": Kind(
         "warning", "A network link is broken between {nodes}",
-        "Requests through these nodes may be slow or fail. The others are not affected.",
+        "Requests through these nodes may be slow or fail.",
         f"Check the routes and firewalls between {{nodes}} ({_PORTS}).",
-        traits=Trait.NETWORK | Trait.CAN_FAIL_REQUESTS | Trait.NOTICED),
+        traits=Trait.NETWORK | Trait.CAN_FAIL_REQUESTS | Trait.TELLS_WHAT_FAILS | Trait.NOTICED),
     "udp-blocked": Kind(
         "warning", "UDP between {nodes} and the other nodes is blocked",
-        "Requests work. Gossip falls back to TCP, and notices changes later.",
+        "Gossip falls back to TCP, and notices changes later.",
         "Open the gossip port of {nodes} (by default UDP 7946) in both directions.",
         traits=Trait.NETWORK | Trait.NOTICED, note="UDP blocked"),
     "unreliable-node": Kind(
@@ -123,24 +124,25 @@ KINDS = {
         note="lossy or stalling"),
     "etcd-unavailable": Kind(
         "warning", "etcd is down or unreachable",
-        "Reads and writes work, but flushes fail, no new node can join, and dead nodes are not replaced.",
+        "Flushes fail, no new node can join, and dead nodes are not replaced.",
         "Get etcd running, or repair the network to it. Nodes reconnect by themselves.", "ZephyrEtcdAway",
-        blocked="Without etcd, no node can take over a dead one's keys, and flushes fail.",
+        blocked="Some keys have fewer copies. Without etcd, no node can take over a dead one's keys, "
+        "and flushes fail.",
         traits=Trait.ETCD),
     "node-without-etcd": Kind(
         "warning", "{nodes} cannot reach etcd, although other nodes can",
-        "Requests work as long as {nodes} can reach most other nodes.",
+        "Without etcd, a node serves only while it reaches most other nodes.",
         "Run `zephyr doctor` on {nodes}, and check --etcd and the route to etcd.", "ZephyrEtcdAway",
         traits=Trait.ETCD, note="cannot reach etcd"),
     "etcd-unusable": Kind(
         "warning", "etcd answers, but {nodes} cannot use it as configured",
-        "Requests work, but nodes may be unable to join or leave.",
+        "Nodes may be unable to join or leave.",
         "Run `etcdctl alarm list`, and `zephyr doctor` on {nodes}.", "ZephyrEtcdReadOnly",
-        blocked="Until etcd is usable, no node can take over a dead one's keys.",
+        blocked="Some keys have fewer copies. Until etcd is usable, no node can take over a dead one's keys.",
         traits=Trait.ETCD),
     "etcd-address-silent": Kind(
         "info", "An address in the --etcd of {nodes} does not answer",
-        "Requests work, but a node that restarts knows only those addresses.",
+        "A node that restarts knows only those addresses.",
         "Start that member of etcd, or correct --etcd.", "ZephyrEtcdAway",
         traits=Trait.BLAMELESS, explained_by=("etcd-unavailable", "node-without-etcd", "cut-off")),
     "wrong-clock": Kind(
@@ -150,28 +152,28 @@ KINDS = {
         traits=Trait.CAN_FAIL_REQUESTS | Trait.TELLS_WHAT_FAILS | Trait.NOTICED, explained_by=("wrong-clock",)),
     "node-restarting": Kind(
         "warning", "{nodes} [is/are] restarting",
-        "Requests work as long as a majority of each key's replicas is running.",
+        "Each key needs a majority of its replicas, and some have fewer copies for now.",
         "Start {nodes} again. If a node is gone for good, run `zephyr evict {id}`.", "ZephyrMemberAway",
         traits=_STOPPED | Trait.BLAMELESS, note="stopped"),
     "requests-failing": Kind(
         "critical", "Valid requests are failing",
-        "Applications get errors.", "Run `zephyr top --show errors`.", "ZephyrErrors"),
+        "Applications get errors.", "Run `zephyr top --show errors`.", "ZephyrErrors", traits=Trait.TELLS_WHAT_FAILS),
     "value-too-large": Kind(
         "warning", "Writes are refused because their values exceed --value-max",
         "Many clients hide this error, and go on reading the old value.",
         "Find the client with `zephyr top --show errors`. Store smaller values, or raise --value-max.",
-        traits=Trait.NOTICED),
+        traits=Trait.TELLS_WHAT_FAILS | Trait.NOTICED),
     "requests-refused": Kind(
         "warning", "Many requests were refused or failed in the last minute",
         "Applications get errors, which their libraries may hide.",
-        "Run `zephyr top --show errors`.", "ZephyrRequestsRefused"),
+        "Run `zephyr top --show errors`.", "ZephyrRequestsRefused", traits=Trait.TELLS_WHAT_FAILS),
     "settings-differ": Kind(
         "info", "The nodes have different settings", "What a client gets may depend on the node that it asks.",
         "During a rolling change, go on with it. Otherwise give all nodes the same value.",
         traits=Trait.NOTICED),
     "too-few-nodes": Kind(
         "warning", "The cluster has fewer nodes than --replicas",
-        "Requests work, but each key lacks a copy.", "Start more nodes, or lower --replicas.", "ZephyrTooFewNodes",
+        "Each key lacks a copy.", "Start more nodes, or lower --replicas.", "ZephyrTooFewNodes",
         traits=Trait.BLAMELESS, explained_by=(Trait.OUT_OF_REACH, "node-stopped")),
     "views-disagree": Kind(
         "warning", "The cluster does not agree on the state of {nodes}",
@@ -195,12 +197,12 @@ KINDS = {
         traits=_SIDE_EFFECT, explained_by=_ABSENT),
     "rebalancing": Kind(
         "warning", "{nodes} [is/are] still copying data",
-        "Requests work, but some keys may have fewer copies.",
+        "Some keys may have fewer copies.",
         "Wait before you stop another node.", "ZephyrCopiesMissing",
         traits=_SIDE_EFFECT, explained_by=_ABSENT),
     "cannot-save": Kind(
         "warning", "The state [folder/folders] of {nodes} cannot store [its/their] data",
-        "Requests work. Stopping one node is safe, since it hands its data off. Stopping all nodes may lose keys.",
+        "Stopping one node is safe, since it hands its data off. Stopping all nodes may lose keys.",
         "Free up disk space for the --state-dir of {nodes}. If there is enough, check that the folder is writable."),
     "state-file": Kind(
         "info", "The saved data of {nodes} needs attention",
@@ -208,7 +210,7 @@ KINDS = {
         "Check the disk and the folder of --state-dir on {nodes}. [Its/Their] log has the details."),
     "node-too-small": Kind(
         "warning", "{nodes} [has/have] too little memory",
-        "Requests work, but many keys of {nodes} have fewer copies, so they survive fewer failures.",
+        "Many keys of {nodes} have fewer copies, so they survive fewer failures.",
         "Restart {nodes} with as much --memory as the other nodes have, or with a lower --weight.",
         traits=Trait.NOTICED, note="too little memory"),
     "thrashing": Kind(
@@ -221,7 +223,8 @@ KINDS = {
         "Lower --memory, or raise the limit.", "ZephyrMemoryLimitNear"),
     "limit-near": Kind(
         "warning", "{nodes} [is/are] near a limit",
-        "Requests or connections may soon be refused.", "Raise that limit, or add nodes.", "ZephyrBoundNear"),
+        "Requests or connections may soon be refused.", "Raise that limit, or add nodes.", "ZephyrBoundNear",
+        traits=Trait.TELLS_WHAT_FAILS),
     "certificate-expires": Kind(
         "warning", "A certificate of {nodes} expires soon",
         "Connections fail once it has expired.", "Replace its file.", "ZephyrCertificateExpires"),
@@ -242,11 +245,11 @@ KINDS = {
         "The node serves without that address for now.", "Correct the address, or start what should listen there.",
         traits=Trait.NOTICED),
     "stranger-refused": Kind(
-        "info", "Packets from outside the cluster are refused", "This cluster is not affected.",
+        "info", "Packets from outside the cluster are refused", "The sender cannot join, or read any key.",
         "If the sender is meant to join, give it the settings of the other nodes."),
     "security-unfinished": Kind(
         "info", "A change of keys, tokens or certificates is unfinished",
-        "Requests work, but the protection is not yet as intended.",
+        "The protection is not yet as intended.",
         "Give all nodes the same valid --gossip-keyring and --tokens, then take the next step of the change. "
         "`zephyr health --cluster` says what is left."),
     "upgrade-unfinished": Kind(
@@ -256,10 +259,10 @@ KINDS = {
         "info", "The zone of {nodes} is too small",
         "Entries may be evicted early.", "Give the zones equal weight, or give {nodes} more --memory."),
     "node-drained": Kind(
-        "info", "{nodes} [is/are] drained", "Applications are not affected.",
+        "info", "{nodes} [is/are] drained", "The other nodes hold [its/their] keys.",
         "To give [it/them] keys again, run `zephyr drain {id} --undo`."),
     "node-notice": Kind(
-        "info", "{nodes} [has/have] a notice", "Requests usually work.", "Run `zephyr doctor` on {nodes}."),
+        "info", "{nodes} [has/have] a notice", "", "Run `zephyr doctor` on {nodes}."),
     "data-loss": Kind(
         "critical", "Data was lost",
         "Those keys are missing, or have an older value, until they are written again.",

@@ -13,12 +13,14 @@ from zephyr.diagnosis.differences import of_differences
 from zephyr.diagnosis.losses import of_losses
 from zephyr.diagnosis.memory import of_small_nodes, of_thrashing
 from zephyr.diagnosis.network import of_network
-from zephyr.diagnosis.outage import with_outage
+from zephyr.diagnosis.outage import impact_of, with_outage
+from zephyr.diagnosis.outlook import request_outlook
 from zephyr.diagnosis.ranking import rank, ranked
 from zephyr.diagnosis.refusals import of_refusals
 from zephyr.diagnosis.requests import of_requests
 from zephyr.diagnosis.seeds import of_seeds, of_unusable_settings
 from zephyr.diagnosis.services import of_clocks, of_etcd
+from zephyr.diagnosis.split_brain import WARNING as SPLIT_BRAIN
 from zephyr.diagnosis.survey import Survey
 from zephyr.diagnosis.symptoms import Symptom, Symptoms
 from zephyr.diagnosis.traits import Trait
@@ -37,14 +39,19 @@ class Diagnosis(NamedTuple):
 
 def diagnose(survey: Survey) -> Diagnosis:
     """Return all that is wrong with the cluster, as far as one node can tell."""
+    outlook = request_outlook(survey)
     causes = _causes(survey)
     faults = sorted((cause.finding for cause in causes), key=rank)
     noticed = [found["summary"] for found in faults if has_trait(found["code"], Trait.NOTICED) and not found["past"]]
     symptoms = Symptoms(survey, name=str)
     findings = [with_settings_named(survey, found) for found in (*faults, *_of_unexplained(survey, causes))]
-    findings, failures = with_outage(survey, findings)
+    findings = ranked(survey, with_outage(survey, findings, outlook))
+    for found in findings:
+        found["impact"] = impact_of(survey, found, outlook)
+    if any(found["may_take_writes"] for found in findings):
+        findings[0]["impact"] += f" {SPLIT_BRAIN}"
     return Diagnosis(
-        findings=ranked(survey, findings, failures),
+        findings=findings,
         problems=[symptom.text for symptom in symptoms.problems()],
         notices=[*(symptom.text for symptom in symptoms.notices()), *noticed],
     )

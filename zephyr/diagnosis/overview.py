@@ -9,6 +9,7 @@ from zephyr.diagnosis.catalogue import KINDS
 from zephyr.diagnosis.findings import Diagnosis
 from zephyr.diagnosis.load import node_loads, total_load
 from zephyr.diagnosis.memory import evicting_owners
+from zephyr.diagnosis.outlook import request_outlook
 from zephyr.diagnosis.ranking import lead
 from zephyr.diagnosis.story import incident_period, story
 from zephyr.diagnosis.survey import Survey, is_member
@@ -38,6 +39,8 @@ def overview(survey: Survey, diagnosis: Diagnosis, slots_by_copies: Sequence[int
         status, summary = "info", f"Gossip and etcd do not both confirm the ring of {survey.names(unconfirmed)}"
     elif diagnosis.problems or states != {"full"} or any(row["disagrees"] for row in rows):
         status, summary = "info", "The cluster is changing, and no fault is known"
+    elif (outlook := request_outlook(survey)).requests != "work":
+        status, summary = "info", outlook.sentence.removesuffix(".")
     return {
         "status": status,
         "summary": summary,

@@ -12,7 +12,6 @@ from collections.abc import Iterable, Sequence
 from typing import get_args
 
 from zephyr.diagnosis.catalogue import KINDS, has_trait
-from zephyr.diagnosis.split_brain import WARNING as SPLIT_BRAIN
 from zephyr.diagnosis.survey import Survey
 from zephyr.diagnosis.traits import Trait
 from zephyr.diagnosis.vacancies import nodes_down
@@ -28,25 +27,19 @@ def rank(found: Finding) -> tuple[bool, bool, bool, int, bool, int]:
     return found["past"], not found["present"], is_history, _mildness(found), not found["blocks_healing"], order
 
 
-def ranked(survey: Survey, findings: Iterable[Finding], failures: str = "") -> list[Finding]:
-    """Mark the present faults and those that block healing, and return all findings in their order.
-
-    `failures` is the sentence on requests that fail or may fail, if there are any.
-    """
+def ranked(survey: Survey, findings: Iterable[Finding]) -> list[Finding]:
+    """Mark the present faults and those that block healing, and return all findings in their order."""
     findings = list(findings)
     faults = [found for found in findings if not found["past"] and found["severity"] != "info"]
     for found in faults:
         found["present"] = True
-    waiting = [found for found in faults if _needs_healing(survey, found)]
-    if waiting and all(found["code"] != "cut-off" for found in faults):  # The other side may well heal.
+    must_heal = any(_needs_healing(survey, found) for found in faults)
+    if must_heal and all(found["code"] != "cut-off" for found in faults):  # The other side may well heal.
         worst = min(faults, key=_mildness)
         for found in faults:
             if _can_block(survey, found):
-                _mark_as_blocking(found, worst, waiting, failures)
-    findings.sort(key=rank)
-    if any(found["may_take_writes"] for found in faults):
-        findings[0]["impact"] += f" {SPLIT_BRAIN}"
-    return findings
+                _mark_as_blocking(found, worst)
+    return sorted(findings, key=rank)
 
 
 def lead(survey: Survey, findings: Sequence[Finding]) -> Finding | None:
@@ -76,15 +69,7 @@ def _can_block(survey: Survey, found: Finding) -> bool:
     return bool(KINDS[found["code"]].blocked)
 
 
-def _mark_as_blocking(found: Finding, worst: Finding, waiting: Iterable[Finding], failures: str) -> None:
-    is_failing = worst["severity"] == "critical"
-    felt = failures or (
-        "Some requests are failing." if is_failing else "Requests work, but some keys have fewer copies."
-    )
+def _mark_as_blocking(found: Finding, worst: Finding) -> None:
     found["blocks_healing"] = True
     found["severity"] = worst["severity"]
     found["summary"] = f"Cannot heal: {found['summary']}"
-    found["impact"] = f"{felt} {KINDS[found['code']].blocked}"
-    for other in waiting:
-        if other["severity"] != "critical":
-            other["impact"] = "Some keys have fewer copies, and the cluster cannot restore the others for now."

@@ -39,14 +39,19 @@ def of_etcd(survey: Survey) -> Iterator[Cause]:
         return
     summary = "etcd is failing, or some nodes cannot reach it" if connected_s else ""
     found = finding(survey, "etcd-unavailable", (), evidence, age_s=max(away_s.values()), summary=summary)
-    if not survey.own["ring"]["owners"]:
-        found["severity"] = "critical"
-        found["impact"] = "This node has no ring, and serves no requests."
     yield Cause(found, survey.rows)
 
 
 def of_clocks(survey: Survey) -> Iterator[Cause]:
-    """Yield the nodes whose clocks differ from most others. Unlike a node's own estimate, this needs no writes.
+    """Yield the nodes whose clocks differ from most others. Unlike a node's own estimate, this needs no writes."""
+    if evidence := wrong_clocks(survey):
+        are_all_wrong = all(node in evidence or views["now_unix_ms"] is None for node, views in survey.views.items())
+        summary = "The clocks of {nodes} disagree" if are_all_wrong else ""
+        yield Cause(finding(survey, "wrong-clock", evidence, evidence.values(), summary=summary), evidence)
+
+
+def wrong_clocks(survey: Survey) -> dict[NodeId, str]:
+    """Return those nodes, each with the evidence.
 
     A peer read its clock at some moment of `took_ms`. Only a difference beyond that time counts.
     """
@@ -62,6 +67,4 @@ def of_clocks(survey: Survey) -> Iterator[Cause]:
         for gaps_ms, word in ((ahead, "ahead of"), (behind, "behind")):
             if 2 * len(gaps_ms) >= len(bounds_ms):
                 evidence[node_id] = f"{survey.name(node_id)} is {median(gaps_ms) / 1000:.1f} s {word} the others"
-    if evidence:
-        summary = "The clocks of {nodes} disagree" if len(evidence) == len(bounds_ms) else ""
-        yield Cause(finding(survey, "wrong-clock", evidence, evidence.values(), summary=summary), evidence)
+    return evidence

@@ -20,7 +20,7 @@ class Trait(Flag):
     CAN_FAIL_REQUESTS = auto()
     """It can be the reason why requests fail."""
     TELLS_WHAT_FAILS = auto()
-    """Its impact says which requests suffer."""
+    """Its own impact says which requests suffer, so a plain "Requests work" would contradict it."""
     NEEDS_HEALING = auto()
     """The other nodes must take over the keys of its members."""
     NOTICED = auto()

@@ -24,8 +24,6 @@ from zephyr.protocol.model import NodeId
 PRESENT_S = 3600.0
 """How long a vacancy is a present fault. After that, the smaller cluster is taken to be intended."""
 NODES_DOWN = "nodes-down"
-HEALED = "The running nodes serve all requests."
-"""The impact of a past absence, unless requests fail."""
 
 
 class Vacancies(NamedTuple):
@@ -77,7 +75,7 @@ def nodes_down(survey: Survey, deaths: Sequence[Finding]) -> Finding:
     evidence += (text for death in deaths if death["code"] == "node-stopped" for text in death["evidence"])
     summary = f"Healed, but {len(down)} of {total} nodes [is/are] down"
     found = finding(survey, NODES_DOWN, down, evidence, summary=summary)
-    found["impact"] = found["impact"] if deaths[0]["impact"] == HEALED else deaths[0]["impact"]
+    found["impact"] = deaths[0]["impact"]
     found["next_step"] = " ".join(death["next_step"] for death in deaths)
     found["since_unix_ms"] = min(filter(None, (death["since_unix_ms"] for death in deaths)), default=None)
     found["present"] = found["still_down"] = True

@@ -13,6 +13,7 @@ PART_SLOTS = 1024
 """Slots in one string of `Lacking`."""
 
 Severity: TypeAlias = Literal["critical", "warning", "info"]
+RequestOutlook: TypeAlias = Literal["work", "may-fail", "fail"]
 
 
 class Lacking(TypedDict):
@@ -129,6 +130,8 @@ class ClusterSummary(TypedDict):
     slow: list[MergedSlow]
     took_ms: float
     not_asked: list[Id]
+    requests: RequestOutlook
+    """What becomes of ordinary requests at this node. The `impact` of the findings says the same in words."""
     lead: Finding | None
     """The first present finding. If only nodes are down, it sums those findings up, with the code `nodes-down`."""
     findings: list[Finding]
@@ -156,8 +159,9 @@ class Health(TypedDict):
 
     node: Id
     healthy: bool
+    requests: RequestOutlook
     lead: Finding | None
-    """As in `ClusterSummary`."""
+    """Both as in `ClusterSummary`."""
     findings: list[Finding]
     problems: list[str]
     notices: list[str]

@@ -197,6 +197,8 @@ class CoreInfo(TypedDict):
     ghosts: Reported[int]
     slots_pending: Reported[int]
     slots_pending_first: Reported[int]
+    slots_behind: Reported[int]
+    """Those of the pending slots for which reads count on this node already."""
     copies_left_out: Reported[int]
     copied_in_s: float | None
     state_file: StateFile

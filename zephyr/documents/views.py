@@ -85,6 +85,8 @@ class RingSummary(TypedDict):
     drained: list[Id]
     former: list[Id]
     """While the ring changes, the previous owners that requests still depend on."""
+    former_lost: list[Id]
+    """The other previous owners, which have died or exited."""
 
 
 class UpgradeSummary(TypedDict):

@@ -3,6 +3,7 @@
 import pytest
 
 from tests.support.simulation.cluster import gossip_seeds, start_cluster
+from zephyr.chaos.sim import page_judge
 from zephyr.chaos.sim.admin import collected
 from zephyr.chaos.sim.machines import MachineSimulation
 from zephyr.chaos.sim.operations.search import play_one
@@ -10,6 +11,7 @@ from zephyr.chaos.sim.operations.steps import parse_sequence
 from zephyr.chaos.sim.page_judge import LASTED_S, TICK_S, PageJudge, screen_of
 from zephyr.diagnosis import findings
 from zephyr.diagnosis.catalogue import KINDS
+from zephyr.diagnosis.outlook import Outlook
 from zephyr.diagnosis.survey import Survey
 from zephyr.protocol.events import EvictionRequested, StopRequested
 from zephyr.protocol.model import WriteRequest
@@ -99,7 +101,7 @@ def test_a_peer_that_a_node_has_never_reached_counts_against_its_requests():
 
 
 def ignore_outages(monkeypatch):
-    monkeypatch.setattr(findings, "with_outage", lambda _survey, found: (found, ""))
+    monkeypatch.setattr(findings, "with_outage", lambda _survey, found, _outlook: found)
 
 
 def forget_stops(monkeypatch):
@@ -112,13 +114,7 @@ def accept_too_few_nodes(monkeypatch):
 
 
 def keep_assurances(monkeypatch):
-    real = findings.with_outage
-
-    def with_outage(survey, found):
-        found, failures = real(survey, found)
-        return [item | {"impact": KINDS[item["code"]].impact} for item in found], failures
-
-    monkeypatch.setattr(findings, "with_outage", with_outage)
+    monkeypatch.setattr(page_judge, "request_outlook", lambda _survey: Outlook("work", "Requests work."))
 
 
 @pytest.mark.nightly
@@ -134,6 +130,16 @@ def keep_assurances(monkeypatch):
 def test_the_judge_notices_a_page_that_breaks_a_rule(monkeypatch, rule, bug, play):
     bug(monkeypatch)
     assert judged(play)[1].startswith(f"{rule}: ")
+
+
+@pytest.mark.parametrize("doubts", [False, True])
+def test_the_judge_counts_a_doubt_of_requests_that_work(monkeypatch, doubts):
+    if doubts:
+        monkeypatch.setattr(page_judge, "request_outlook", lambda _survey: Outlook("may-fail", "Who knows."))
+    cluster = start_cluster(3)
+    judge = PageJudge(cluster)
+    cluster.wait(JUDGED_S)
+    assert (judge.look_count, judge.needless_doubt_count, judge.failure) == (1, doubts, "")
 
 
 def evict(cluster):

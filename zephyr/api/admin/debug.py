@@ -74,6 +74,7 @@ def info_page(node: NodeView, counts: RequestCounts, pid: int, started: Instant,
         "ghosts": store.ghosts,
         "slots_pending": repair.pending_slots,
         "slots_pending_first": node.slots_pending_first,
+        "slots_behind": _slots_behind(node, repair.pending_slots),
         "copies_left_out": repair.left_out,
         "copied_in_s": None if repair.left_s is None else round(repair.left_s, 1),
         "state_file": {
@@ -191,6 +192,13 @@ def _versions(member: Member) -> MemberVersions:
     return {"release": release_of(member) or None, "version_max": member.version_max if member.peer else None}
 
 
+def _slots_behind(node: NodeView, pending: int) -> int:
+    """While the new owners copy, reads go to the previous ones."""
+    if not pending or node.record is None or node.record.step != "copy":
+        return pending
+    return len(node.lacking_slots().intersection(node.rings[0].slots_of(node.settings.id)))
+
+
 def _ring(node: NodeView) -> RingSummary:
     view, record = node.view, node.record
     former = None if record is None or record.step == "settled" else record.former
@@ -203,6 +211,7 @@ def _ring(node: NodeView) -> RingSummary:
         "why": record.why if record is not None else "",
         "drained": list(record.admin_commands.drained) if record is not None else [],
         "former": [place.id for place in former.places if place.id not in former.lost] if former else [],
+        "former_lost": [place.id for place in former.places if place.id in former.lost] if former else [],
     }
 
 

@@ -34,6 +34,7 @@ from zephyr.api.admin.names import DisplayNames
 from zephyr.api.admin.peer_pages import NO_SUCH_PAGE, PeerPages
 from zephyr.compat.http_pages import HttpPages
 from zephyr.diagnosis.findings import diagnose
+from zephyr.diagnosis.outlook import request_outlook
 from zephyr.diagnosis.overview import overview
 from zephyr.diagnosis.ranking import lead
 from zephyr.diagnosis.survey import Survey
@@ -244,6 +245,7 @@ class StatusCollector:
                 "slow": merged_slow(shown),
                 "took_ms": took_ms,
                 "not_asked": left_out,
+                "requests": request_outlook(survey).requests,
                 "lead": lead(survey, diagnosis.findings),
                 "findings": diagnosis.findings,
                 "overview": overview(survey, diagnosis, slots_by_copies, copies.needed()),

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from zephyr.diagnosis.findings import diagnose
 from zephyr.diagnosis.memory import evicting_owners
+from zephyr.diagnosis.outlook import request_outlook
 from zephyr.diagnosis.ranking import lead
 from zephyr.diagnosis.survey import Survey
 from zephyr.documents.cluster import Health, NodeEntry
@@ -23,6 +24,7 @@ def health_page(
     return {
         "node": node_id,
         "healthy": not diagnosis.problems,
+        "requests": request_outlook(survey).requests,
         "lead": lead(survey, diagnosis.findings),
         "findings": diagnosis.findings,
         "problems": diagnosis.problems,

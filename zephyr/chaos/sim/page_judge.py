@@ -1,12 +1,13 @@
 """Compares the first screen of `/debug` with what is true in a simulation, in situations that have lasted.
 
-    reassuring     it says that requests work, while ordinary requests at that node fail
+    reassuring     its outlook is `work`, or it is green, while ordinary requests at that node fail
     green          it is green, while the condition of an alert that pages holds at a node that has answered it
     symptom-first  a symptom leads, although it shows the cause too, or requests fail because an owner is not running
     forgotten      it does not count and name a member that has saved its state, and is expected back
 
 The judge reads the page and sends its requests in a copy of the process, so the run goes on as it would without it. It
 reads the page twice: as an idle node shows it, and after the node has counted the requests that have failed.
+It also counts the needless doubts: the looks at which the outlook is not `work`, although all its requests succeed.
 """
 
 from __future__ import annotations
@@ -23,11 +24,12 @@ from zephyr.chaos.sim.paging import paging
 from zephyr.chaos.sim.simulator import SimulatedNode, Simulation
 from zephyr.config import SLOTS
 from zephyr.diagnosis.findings import diagnose
+from zephyr.diagnosis.outlook import request_outlook
 from zephyr.diagnosis.overview import overview
 from zephyr.diagnosis.ranking import lead
 from zephyr.diagnosis.requests import FAILURES
 from zephyr.diagnosis.survey import Survey
-from zephyr.documents.cluster import Finding, NodeEntry
+from zephyr.documents.cluster import Finding, NodeEntry, RequestOutlook
 from zephyr.documents.info import ErrorRow
 from zephyr.documents.overview import Overview
 from zephyr.documents.peers import passed_on
@@ -43,11 +45,6 @@ KEYS_MAX: Final = 6
 """Of so many keys, at most so many with different owners are read and written."""
 POLL_S: Final = 0.02
 
-ASSURANCE: Final = re.compile(
-    r"\b(requests|writes) (usually )?work\b|\bkeeps? working|\bserves? all\b|(is|are) serving|"
-    r"applications are not affected",
-    re.IGNORECASE,
-)
 SYMPTOMS: Final = frozenset({
     "requests-failing", "rebalancing", "views-disagree", "rings-differ", "not-ready", "too-few-nodes", "state-file",
 })  # fmt: skip
@@ -64,6 +61,7 @@ class Screen(NamedTuple):
     overview: Overview
     lead: Finding | None
     findings: list[Finding]
+    requests: RequestOutlook
 
     def __str__(self) -> str:
         """Return the headline."""
@@ -75,7 +73,7 @@ def screen_of(node_id: NodeId, entries: Sequence[NodeEntry]) -> Screen:
     survey = Survey(node_id, entries)
     diagnosis = diagnose(survey)
     summed_up = overview(survey, diagnosis, [*[0] * survey.replicas, SLOTS], needed=1)
-    return Screen(summed_up, lead(survey, diagnosis.findings), diagnosis.findings)
+    return Screen(summed_up, lead(survey, diagnosis.findings), diagnosis.findings, request_outlook(survey).requests)
 
 
 class PageJudge:
@@ -85,6 +83,7 @@ class PageJudge:
         self.failure = ""
         """The first violation. It begins with the name of the rule."""
         self.look_count = 0
+        self.needless_doubt_count = 0
         self._simulation = simulation
         self._situation: Hashable = None
         self._due_s = inf
@@ -104,8 +103,9 @@ class PageJudge:
             self._situation, self._due_s = situation, simulation.now_s + LASTED_S
         elif simulation.now_s >= self._due_s and (hosts := self._running()):
             self._due_s = inf
-            self.failure = in_copy(partial(self._look, hosts[self.look_count % len(hosts)]))
+            self.failure, is_needless = in_copy(partial(self._look, hosts[self.look_count % len(hosts)]))
             self.look_count += 1
+            self.needless_doubt_count += is_needless
         simulation.at(simulation.now_s + TICK_S, self._tick)
 
     def _running(self) -> list[str]:
@@ -136,7 +136,8 @@ class PageJudge:
 
     # --- in the copy ------------------------------------------------------------------------------------
 
-    def _look(self, host: str) -> str:
+    def _look(self, host: str) -> tuple[str, bool]:
+        """Return the first violation, and whether the page has doubted needlessly."""
         self._is_copy = True
         simulation = self._simulation
         simulation.time_out_first_connections(host)
@@ -158,7 +159,8 @@ class PageJudge:
             # Nothing tells an idle node in advance which request will lose a packet.
             for screen in (busy,) if simulation.loss else (idle, busy):
                 violations += _of_assurances(screen, failed)
-        return next((f"{rule}: {began} {detail}" for rule, detail in violations), "")
+        is_needless = failed is None and idle.requests != "work" and self._describe() == self._situation
+        return next((f"{rule}: {began} {detail}" for rule, detail in violations), ""), is_needless
 
     def _of_alerts(self, screen: Screen, answered: list[NodeId]) -> Iterator[tuple[str, str]]:
         if screen.overview["status"] == "healthy":
@@ -208,9 +210,8 @@ def _state_of(simulated: SimulatedNode) -> Hashable:
 
 
 def _of_assurances(screen: Screen, failed: Outcome) -> Iterator[tuple[str, str]]:
-    for text in (str(screen), *(found["impact"] for found in screen.findings)):
-        if ASSURANCE.search(text):
-            yield "reassuring", f"'{text}' under '{screen}', while a request fails: {failed.detail}"
+    if screen.requests == "work" or screen.overview["status"] == "healthy":
+        yield "reassuring", f"'{screen.requests}' under '{screen}', while a request fails: {failed.detail}"
 
 
 def _of_order(screen: Screen, absent: Sequence[NodeId] = ()) -> Iterator[tuple[str, str]]:

@@ -68,6 +68,9 @@ class Result(NamedTuple):
     excuses: frozenset[Excuse]
     situations: dict[str, Hashable]
     """Moment after its last action -> the situation then."""
+    looks: int = 0
+    needless_doubts: int = 0
+    """How often the page was judged, and how often it has doubted requests that worked."""
 
 
 class Branch(NamedTuple):
@@ -106,7 +109,8 @@ def _attempt(play: Play, work: Callable[[], None]) -> Result:
     sequence = play.sequence
     if sequence.steps[-1:] == (Step("nothing"),):  # Each sequence ends so.
         sequence = sequence._replace(steps=sequence.steps[:-1])
-    return Result(sequence, failure, refusal, frozenset(play.watch.excuses), {})
+    looks, doubts = play.page.look_count, play.page.needless_doubt_count
+    return Result(sequence, failure, refusal, frozenset(play.watch.excuses), {}, looks, doubts)
 
 
 def play_one(sequence: Sequence) -> Result:
