@@ -56,7 +56,7 @@ def test_a_session_prints_what_its_page_shows(nodes, page, heading):
 
 @pytest.mark.parametrize(
     ("page", "heading"),
-    [("docs/redis.md", "Locks"), ("docs/redis-failover.md", "Sentinel"), ("docs/redis-failover.md", "Cluster clients")],
+    [("docs/redis.md", "Locks"), ("docs/redis.md", "Sentinel"), ("docs/redis.md", "Cluster clients")],
 )
 def test_a_program_prints_what_its_page_shows(nodes, page, heading):
     [program], [shown] = blocks(page, heading, "python"), blocks(page, heading, "text")
