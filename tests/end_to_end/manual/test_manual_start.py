@@ -229,7 +229,8 @@ def test_the_simulated_partition_prints_what_the_page_shows(tmp_path):
     assert run.process.returncode == 0
 
 
-def test_the_table_of_scenarios_has_each_scenario(tmp_path):
+def test_the_list_of_scenarios_has_each_scenario(tmp_path):
     with Terminal("zephyr chaos list | cut -f 1", tmp_path) as terminal:
         scenarios = terminal.finish().split()[1:]
-    assert re.findall(r"(?m)^\| `([a-z-]+)` \|", (ROOT / FAULTS).read_text()) == scenarios
+    listed = (ROOT / FAULTS).read_text().partition("`zephyr chaos list`")[2].partition("\n\n")[0]
+    assert re.findall(r"`([a-z-]+)`", listed) == scenarios
