@@ -8,6 +8,8 @@ key expired in between, an INCR would create it again, without a TTL. So that bl
     written it with a TTL   the block begins by writing the content again, with a TTL that ends at once. But if another
                             client has removed the key, the block finds it absent
 
+A large collection that has just been moved or copied is not protected in this way: the block may find it expired.
+
 The block is not simply a part of the move's write, because a move may repeat that write, or take it back.
 """
 
