@@ -164,6 +164,22 @@ async def test_a_phone_shows_the_evidence_of_a_finding_that_blames_no_node(new_p
     await expect(evidence).to_be_visible()
 
 
+async def test_a_phone_has_a_card_for_each_node_in_which_each_figure_has_its_name(new_page):
+    page, _ = await open_page(new_page, Backend(composed(3, apart=1)), 390, height=844)
+    await take_pictures(page, "cards")
+    cards = page.locator(".nodes tbody tr")
+    await expect(cards.first.locator("td")).to_contain_text(["dead", "≠"])
+    await expect(cards.first).to_be_in_viewport(ratio=0.99)
+    await expect(page.locator(".agreement")).to_be_in_viewport(ratio=0.99)
+    names = await cards.last.locator("td:not(.note)").evaluate_all(
+        "all => all.map((it) => getComputedStyle(it, '::before').content.match(/\\w+/)[0])"
+    )
+    assert names == ["gossip", "etcd", "ring", "memory", "requests", "p99"]
+    assert (await page.locator(".nodes thead").bounding_box())["height"] <= 1, "only screen readers get the headings"
+    first, second = [await cards.nth(number).bounding_box() for number in range(2)]
+    assert first["y"] + first["height"] < second["y"]
+
+
 async def test_a_name_stays_text(new_page):
     page, seen = await open_page(new_page, Backend(composed(3, apart=1, name="<img src=x>" * 5)), 390)
     for part in ("header", ".banner", ".nodes", ".matrix", ".shares"):

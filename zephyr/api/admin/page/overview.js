@@ -59,9 +59,9 @@ function nodeRow(row, peakRate, observer) {
   const outliers = (row.load?.outliers ?? []).map((name) => OUTLIER_WORDS[name] ?? name);
   return html`<tr class=${level} ?data-unreported=${!row.load}>
     <th scope="row" title="${name}, id ${row.id}"><span class="name">${name}</span></th>
-    <td><span class="pill gossip-${row.gossip}">${GOSSIP[row.gossip]?.word ?? row.gossip}</span> <small class="wide">${age}</small></td>
-    <td>${differs}<span class="pill etcd-${row.etcd}">${ETCD_WORDS[row.etcd] ?? row.etcd}</span></td>
-    <td class=${row.ring === "owner" ? "" : "no-owner"}>${row.ring}</td>
+    <td data-name="gossip"><span class="pill gossip-${row.gossip}">${GOSSIP[row.gossip]?.word ?? row.gossip}</span> <small class="wide">${age}</small></td>
+    <td data-name="etcd">${differs}<span class="pill etcd-${row.etcd}">${ETCD_WORDS[row.etcd] ?? row.etcd}</span></td>
+    <td data-name="ring" class=${row.ring === "owner" ? "" : "no-owner"}>${row.ring}</td>
     ${loadCells(row.load, peakRate)}
     <td class="note">
       ${level ? html`<b aria-hidden="true">${SIGNS[level]}</b>` : nothing} ${row.note || outliers.join(", ")}
@@ -74,7 +74,10 @@ function nodeRow(row, peakRate, observer) {
 function loadCells(load, peakRate) {
   const { bytes = null, bytes_max: limit = null, requests_per_s: rate = null, p99_s: p99S = null, outliers = [] } = load ?? {};
   const cell = (name, value, content, kind = "") =>
-    html`<td class="load ${name} ${kind} ${outliers.includes(name) ? "outlier" : ""} ${value === null ? "unknown" : ""}">
+    html`<td
+      data-name=${name === "latency" ? "p99" : name}
+      class="load ${name} ${kind} ${outliers.includes(name) ? "outlier" : ""} ${value === null ? "unknown" : ""}"
+    >
       ${value === null ? NO_VALUE : content()}
     </td>`;
   const memory = () =>
