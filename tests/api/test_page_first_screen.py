@@ -164,6 +164,18 @@ async def test_a_phone_shows_the_evidence_of_a_finding_that_blames_no_node(new_p
     await expect(evidence).to_be_visible()
 
 
+async def test_flags_are_set_as_code(new_page):
+    backend = Backend(composed(3, apart=1, security={"exposures": ["there is no --tokens"]}))
+    step = "Give n-3 and a--b the same --gossip-keyring, (--etcd-ca/--tls-key) or <i>--id</i>; run `zephyr stop --hold`."
+    backend.pages["/debug/cluster"]["findings"][0]["next_step"] = step
+    page, _ = await open_page(new_page, backend)
+    shown = page.locator(".banner .next-step dd > p").first
+    await expect(shown).to_have_text(step.replace("`", ""))
+    flags = ["--gossip-keyring", "--etcd-ca", "--tls-key", "--id", "zephyr stop --hold"]
+    await expect(shown.locator("code")).to_have_text(flags)
+    await expect(page.locator("#health .remark code")).to_have_text(["--tokens"])
+
+
 async def test_a_phone_has_a_card_for_each_node_in_which_each_figure_has_its_name(new_page):
     page, _ = await open_page(new_page, Backend(composed(3, apart=1)), 390, height=844)
     await take_pictures(page, "cards")

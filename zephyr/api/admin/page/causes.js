@@ -64,7 +64,7 @@ function refusals(troubles) {
 function refusalTitle(row) {
   const command = outside(row.command);
   if (row.reason === "no-keyspace-events") return html`${command} waits for keyspace events, which are never sent`;
-  if (row.summary === ABOVE_VALUE_MAX) return html`A value above --value-max was refused (${command})`;
+  if (row.summary === ABOVE_VALUE_MAX) return html`A value above <code>--value-max</code> was refused (${command})`;
   if (row.summary === NOT_SUPPORTED) return html`${command} is not supported`;
   return html`${command} ${row.age_s < FAILING_S ? "fails" : "failed"}: ${reasonOf(row)}`;
 }

@@ -1,7 +1,7 @@
 /** A finding of the node's diagnosis, in full or as one line. All its sentences are the node's. */
 
 import { html, nothing } from "./vendor/lit-html.js";
-import { SIGNS, fact, spoken } from "./parts.js";
+import { SIGNS, fact, spoken, withFlags } from "./parts.js";
 import { RUNBOOK } from "./runbook.js";
 import { dated, visible } from "./words.js";
 
@@ -64,7 +64,7 @@ function runbookBlock([kind, content]) {
   return kind === "commands" ? html`<pre>${content}</pre>` : html`<p class=${kind}>${prose(content)}</p>`;
 }
 
-/** A sentence, with what it has in backticks set as code. */
+/** A sentence, with its flags and what it has in backticks set as code. */
 export function prose(text) {
   return visible(text)
     .split(/`([^`]+)`/)
@@ -73,5 +73,5 @@ export function prose(text) {
 
 /** Names and flags do not break at their hyphens. */
 function unbroken(text) {
-  return text.split(/(\S+)/).map((word) => (word.includes("-") ? html`<span class="word">${word}</span>` : word));
+  return text.split(/(\S+)/).map((word) => (word.includes("-") ? html`<span class="word">${withFlags(word)}</span>` : word));
 }

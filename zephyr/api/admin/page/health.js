@@ -4,7 +4,7 @@ import { html } from "./vendor/lit-html.js";
 import { findingsOf } from "./banner.js";
 import { findingDetails, findingLine } from "./findings.js";
 import { listed } from "./names.js";
-import { quiet } from "./parts.js";
+import { quiet, withFlags } from "./parts.js";
 
 export function health({ link: { gathered } }) {
   const items = [
@@ -18,5 +18,5 @@ function exposures(nodes) {
   const reporters = new Map();
   for (const { id, info } of nodes)
     for (const text of info?.security?.exposures ?? []) reporters.set(text, [...(reporters.get(text) ?? []), id]);
-  return [...reporters].map(([text, ids]) => html`<li class="remark"><b>Security</b> ${text} ${quiet(`(${listed(ids)})`)}</li>`);
+  return [...reporters].map(([text, ids]) => html`<li class="remark"><b>Security</b> ${withFlags(text)} ${quiet(`(${listed(ids)})`)}</li>`);
 }

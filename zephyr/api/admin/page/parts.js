@@ -6,6 +6,7 @@ import { readableKey, visible } from "./words.js";
 
 const KEY_CHARACTERS_MAX = 1024;
 const KEY_END_CHARACTERS = 100;
+const FLAG = /(?<![\w-])(--[a-z][a-z0-9]*(?:-[a-z0-9]+)*)/;
 
 /** The sign of each level. */
 export const SIGNS = { calm: "✓", down: "↓", watch: "!", alarm: "!!", lost: "?", past: "i", info: "i" };
@@ -19,6 +20,11 @@ export function named(id, known, name = nameOf(id)) {
 /** Text that a client chose. Its direction cannot affect the sentence around it. */
 export function outside(text) {
   return html`<bdi class="outside">${visible(text ?? "")}</bdi>`;
+}
+
+/** A text of the node, with its flags set as code. */
+export function withFlags(text) {
+  return text.split(FLAG).map((part, index) => (index % 2 ? html`<code class="flag-name">${part}</code>` : part));
 }
 
 /** A key, from its percent-encoded form. Of a long one, only both ends are shown. */

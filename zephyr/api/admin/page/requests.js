@@ -3,7 +3,7 @@
 import { html, nothing, svg } from "./vendor/lit-html.js";
 import { isAtomic } from "./databases.js";
 import { listed } from "./names.js";
-import { keyName, outside, quiet } from "./parts.js";
+import { keyName, outside, quiet, withFlags } from "./parts.js";
 import { records } from "./records.js";
 import { count, duration, latency, size } from "./words.js";
 
@@ -60,7 +60,7 @@ const FROM = ["from", "", (row) => html`${clientOf(row)} ${quiet(`at ${listed(ro
 export function troubles({ link }) {
   const columns = [
     COMMAND,
-    ["reason", "", reasonOf],
+    ["reason", "", (row) => withFlags(reasonOf(row))],
     ["last minute", "number", (row) => count(row.recent)],
     ["total", "number", (row) => count(row.count)],
     LATEST,

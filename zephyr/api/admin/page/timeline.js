@@ -8,7 +8,7 @@ import { html, nothing, svg } from "./vendor/lit-html.js";
 import { repeat } from "./vendor/directives/repeat.js";
 import { Frame, LETTER_PX, timeAxis } from "./axes.js";
 import { nameOf, shortNameOf, withNames } from "./names.js";
-import { head, why } from "./parts.js";
+import { head, why, withFlags } from "./parts.js";
 import { clock, duration, eventWords, ringChange, sourcesText, withRingChanges } from "./words.js";
 
 const STRETCHES_S = [30, 120, 600, 3600];
@@ -154,7 +154,7 @@ function eventRow(entry, known) {
       ${entry.member ? html`<b title="id ${entry.member}">${nameOf(entry.member)}</b>` : nothing} ${what}
       ${entry.kind === "member-dead" ? why(entry.member, known) : nothing}
     </td>
-    <td class="wide detail">${withNames(entry.detail)}</td>
+    <td class="wide detail">${withFlags(withNames(entry.detail))}</td>
   </tr>`;
 }
 
