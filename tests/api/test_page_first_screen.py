@@ -157,11 +157,29 @@ async def test_nodes_that_are_down_are_not_the_colour_of_links_and_no_fault_is_b
 async def test_a_phone_shows_the_evidence_of_a_finding_that_blames_no_node(new_page):
     backend = Backend(composed(3, apart=1))
     page, _ = await open_page(new_page, backend, 390)
-    evidence = page.locator(".banner .evidence li").first
-    await expect(evidence).to_be_attached()
-    await expect(evidence).to_be_hidden()
+    await expect(page.locator(".banner .next-step")).to_be_visible()
+    await expect(page.locator(".banner .evidence li")).to_have_count(0)
     backend.pages["/debug/cluster"]["findings"][0]["nodes"] = []
-    await expect(evidence).to_be_visible()
+    await expect(page.locator(".banner .evidence li")).to_be_visible()
+
+
+@pytest.mark.parametrize(("width", "at_the_top"), [(LAPTOP[0], 2), (390, 0)])
+async def test_health_has_only_what_the_headline_leaves_out(new_page, width, at_the_top):
+    backend = Backend(composed(3, apart=1))
+    document, evidence = backend.pages["/debug/cluster"], ["First.", "Second.", "Third."]
+    lead = document["findings"][0] | {"evidence": evidence}
+    document["findings"] = [lead, lead | {"summary": "Another fault", "next_step": "", "impact": "", "evidence": []}]
+    page, seen = await open_page(new_page, backend, width)
+    await expect(page.locator(".banner .evidence li")).to_have_text(evidence[:at_the_top])
+    await expect(page.locator("#health .evidence li")).to_have_text(evidence[at_the_top:])
+    await expect(page.locator("#health .summary")).to_have_text(["Another fault"])
+    await expect(page.locator("#health :is(.next-step, .impact)")).to_have_count(0)
+
+    document["findings"] = [lead | {"evidence": []}]
+    await expect(page.locator("#health")).to_contain_text("Nothing besides the headline.")
+    backend.is_away = True  # The headline now says that the page is outdated.
+    await expect(page.locator("#health .summary")).to_have_text([lead["summary"]])
+    assert seen.complaints_but("ERR_FAILED") == []
 
 
 async def test_flags_are_set_as_code(new_page):

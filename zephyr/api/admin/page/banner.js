@@ -11,10 +11,12 @@ import { SIGNS, quiet } from "./parts.js";
 import { sectionLink } from "./sections.js";
 import { dated, duration } from "./words.js";
 
-/** More of these would push the nodes off the first screen. The section "Health" has everything. A fault is never left out. */
+/** More of these would push the nodes off the first screen. The section "Health" has the rest. A fault is never left out. */
 const CURRENT_LINES_MAX = 2;
 const PAST_LINES_MAX = 2;
 const EVIDENCE_MAX = 2;
+/** As in style.css. */
+const PHONE = matchMedia("(max-width: 560px)");
 
 /**
  * @returns {{level: string, word: string, text: string, topic: string, finding?: object, hint?: string}}
@@ -44,15 +46,21 @@ export function headline(link) {
 
 export function banner({ level, word, text, finding, hint }, { link }) {
   const since = finding?.since_unix_ms ? quiet(`since ${dated(finding.since_unix_ms)}`) : nothing;
-  return html`<section class="banner ${level}" aria-label="Status" data-code=${finding?.code ?? nothing} ?data-blames=${finding?.nodes.length > 0}>
+  return html`<section class="banner ${level}" aria-label="Status" data-code=${finding?.code ?? nothing}>
     <div class="headline">
       <p class="status"><span aria-hidden="true">${SIGNS[level]}</span> <b>${word}</b></p>
       <h2>${prose(text)}</h2>
       ${since}
     </div>
-    ${hint ? html`<p class="hint">${prose(hint)}</p>` : nothing} ${finding ? findingDetails(finding, EVIDENCE_MAX) : nothing}
+    ${hint ? html`<p class="hint">${prose(hint)}</p>` : nothing} ${finding ? findingDetails(finding, evidenceRoom(finding)) : nothing}
     ${link.outdatedS === null ? otherLines(link.gathered, finding) : nothing}
   </section>`;
+}
+
+/** How many sentences of evidence stand at the top. On a phone, the card of a blamed node must stay on the first screen. */
+export function evidenceRoom({ nodes }) {
+  if (!PHONE.matches) return EVIDENCE_MAX;
+  return nodes.length ? 0 : 1;
 }
 
 /** An older release has only the sentences of its health check. */

@@ -39,12 +39,16 @@ export function findingLine(finding, more = nothing) {
 }
 
 export function findingDetails({ next_step: step, impact, evidence, runbook }, evidenceMax = Infinity) {
-  const sentences = evidence.slice(0, evidenceMax).map((text) => html`<li>${prose(text)}</li>`);
   return html`<dl class="details">
     ${step ? fact("Next step", html`<p>${prose(step)}</p>${runbookEntry(runbook)}`, "next-step") : nothing}
     ${impact ? fact("For applications", prose(impact), "impact") : nothing}
-    ${sentences.length ? fact("Evidence", html`<ul>${sentences}</ul>`, "evidence") : nothing}
+    ${evidenceList("Evidence", evidence.slice(0, evidenceMax))}
   </dl>`;
+}
+
+export function evidenceList(title, sentences) {
+  if (!sentences.length) return nothing;
+  return fact(title, html`<ul>${sentences.map((text) => html`<li>${prose(text)}</li>`)}</ul>`, "evidence");
 }
 
 /** The page has its own copy of the runbook, because an operator may have neither the source nor the internet. */

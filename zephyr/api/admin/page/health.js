@@ -1,17 +1,22 @@
-/** All findings in full, and the ports that are open to anyone. */
+/** What the top of the page leaves out: the other findings in full, the rest of its evidence, and the open ports. */
 
 import { html } from "./vendor/lit-html.js";
-import { findingsOf } from "./banner.js";
-import { findingDetails, findingLine } from "./findings.js";
+import { evidenceRoom, findingsOf } from "./banner.js";
+import { evidenceList, findingDetails, findingLine } from "./findings.js";
 import { listed } from "./names.js";
 import { quiet, withFlags } from "./parts.js";
 
-export function health({ link: { gathered } }) {
+export function health({ finding: lead }, { link: { gathered } }) {
+  const others = findingsOf(gathered).filter((finding) => finding !== lead);
+  const evidence = lead ? lead.evidence.slice(evidenceRoom(lead)) : [];
   const items = [
-    ...findingsOf(gathered).map((finding) => findingLine(finding, findingDetails(finding))),
+    ...(evidence.length ? [html`<li><dl class="details">${evidenceList("Evidence for the headline", evidence)}</dl></li>`] : []),
+    ...others.map((finding) => findingLine(finding, findingDetails(finding))),
     ...exposures(gathered?.nodes ?? []),
   ];
-  return items.length ? html`<ul>${items}</ul>` : quiet(gathered ? "No problems or notices." : "Asking the nodes …");
+  if (items.length) return html`<ul>${items}</ul>`;
+  if (lead) return quiet("Nothing besides the headline.");
+  return quiet(gathered ? "No problems or notices." : "Asking the nodes …");
 }
 
 function exposures(nodes) {

@@ -115,7 +115,7 @@ function page(top, overview) {
         </div>
       </div>
       ${section("matrix", "Members, as each node sees them", "matrix", matrix(known))}
-      ${section("health", "Health", "health", health(known))}
+      ${section("health", "Health", "health", health(top, known))}
       ${section("timeline", "Timeline", "timeline", timeline.show(known))}
       ${section("ring", "The ring", "ring", html`<div class="columns">${ring(known)} ${facts(known)}</div>`)}
       ${section("load", "Load of the cluster and of each node", "figures", figures(known))}
