@@ -24,6 +24,18 @@ const ERRORS = [
   { name: "refusals", word: "refused", meaning: "Mistakes of clients, such as a wrong token or an unknown command" },
 ];
 
+/** What the chart can show. `heightOf` is the curve at a step, or null; `errors` are drawn as bars. */
+const REQUESTS = {
+  title: "Requests and failures",
+  empty: "No requests",
+  heightOf: (step) => step.requests,
+  topOf: (steps) => roundTop(Math.max(0, ...steps.map((step) => Math.max(step.requests, step.failures + step.refusals)))),
+  isEmpty: (steps) => steps.every((step) => step.requests + step.failures + step.refusals === 0),
+  levelName: (rate) => (rate >= 1e6 ? `${rate / 1e6}M/s` : rate >= 1000 ? `${rate / 1000}k/s` : `${rate}/s`),
+  errors: ERRORS,
+  legend: requestsLegend,
+};
+
 export class Traffic {
   #frame;
   #changed;
@@ -46,6 +58,7 @@ export class Traffic {
   show({ link }) {
     const { gathered, history } = link;
     if (!gathered?.overview) return nothing;
+    const figure = REQUESTS;
     const stretch = history.stretch(gathered.now_unix_ms);
     const period = { beginMs: (stretch.first - 1) * STEP_MS, endMs: gathered.now_unix_ms };
     const x = (atMs) => SCALE_PX + ((atMs - period.beginMs) / (period.endMs - period.beginMs)) * (this.#frame.widthPx - SCALE_PX - 1);
@@ -63,35 +76,34 @@ export class Traffic {
     const when = pointed ? `at ${clock(pointed.fromMs + STEP_MS).slice(0, 8)}` : `in the last ${duration(STEP_S * (stretch.last - stretch.first))}`;
     return html`<section class="panel traffic">
       <div class="panel-head">
-        <h2 id="traffic-title">Requests and failures ${quiet(when)}</h2>
-        ${legend(pointed ? (name) => perSecond(pointed[name]) : (name) => count(sumOf(known, name)), known, incident)}
+        <h2 id="traffic-title">${figure.title} ${quiet(when)}</h2>
+        <ul id="traffic-legend" class="legend">${figure.legend(known, pointed)}${incident ? shade() : nothing}</ul>
       </div>
       <div class="traffic-picture" @pointermove=${point} @pointerleave=${point}>
-        ${this.#frame.widthPx > SCALE_PX ? this.#picture(link, { steps, pointed, incident }, period, x) : nothing}
+        ${this.#frame.widthPx > SCALE_PX ? this.#picture(link, { figure, steps, pointed, incident }, period, x) : nothing}
       </div>
     </section>`;
   }
 
-  #picture(link, { steps, pointed, incident }, period, x) {
+  #picture(link, { figure, steps, pointed, incident }, period, x) {
     const { widthPx, heightPx } = this.#frame;
     const isRoomy = heightPx >= ROOMY_PX;
     const events = milestones(link.events.values()).filter(({ at_unix_ms: at }) => at >= period.beginMs && at <= period.endMs);
     const rows = Math.min(events.length, isRoomy ? 2 : 1);
     const [topPx, bottomPx] = [rows * FLAG_ROW_PX + 6, heightPx - AXIS_PX];
     const known = steps.filter(Boolean);
-    const peak = Math.max(0, ...known.map((step) => Math.max(step.requests, step.failures + step.refusals)));
-    const top = roundTop(peak);
-    const y = (rate) => bottomPx - (rate / top) * (bottomPx - topPx);
+    const top = figure.topOf(known);
+    const y = (value) => bottomPx - (value / top) * (bottomPx - topPx);
     const band = (kind, leftPx, rightPx) =>
       svg`<rect class=${kind} x=${leftPx} y=${topPx} width=${Math.max(0, rightPx - leftPx)} height=${bottomPx - topPx}></rect>`;
-    const empty = known.length ? "No requests" : "No figures yet";
+    const empty = known.length ? figure.empty : "No figures yet";
     return html`<svg width=${widthPx} height=${heightPx} role="img" aria-labelledby="traffic-title" aria-describedby="traffic-legend">
       ${incident ? band("incident", x(incident.beginMs), x(incident.endMs)) : nothing}
       ${timeAxis(period, x, { widthPx, topPx: bottomPx, bottomPx })}
-      ${(isRoomy ? [0, top / 2, top] : [0, top]).map((rate) => level(rate, y(rate), widthPx))}
-      ${pointed ? band("pointed", pointed.leftPx, pointed.rightPx) : nothing} ${curve(steps, y)}
-      ${flags(events, x, { rows, widthPx, bottomPx })} ${known.map((step) => bars(step, y))}
-      ${peak ? nothing : svg`<text class="empty" x=${(SCALE_PX + widthPx) / 2} y=${y(top / 4) + 4}>${empty}</text>`}
+      ${(isRoomy ? [0, top / 2, top] : [0, top]).map((value) => level(value, figure, y(value), widthPx))}
+      ${pointed ? band("pointed", pointed.leftPx, pointed.rightPx) : nothing} ${curve(steps, figure, y)}
+      ${flags(events, x, { rows, widthPx, bottomPx })} ${known.map((step) => bars(step, figure, y))}
+      ${figure.isEmpty(known) ? svg`<text class="empty" x=${(SCALE_PX + widthPx) / 2} y=${y(top / 4) + 4}>${empty}</text>` : nothing}
     </svg>`;
   }
 }
@@ -106,37 +118,44 @@ function sumOf(steps, name) {
   return STEP_S * steps.reduce((sum, step) => sum + step[name], 0);
 }
 
-function legend(figure, steps, incident) {
-  const item = ({ name, word, meaning }) =>
-    html`<li class="${name} ${sumOf(steps, name) ? "" : "none"}" title=${meaning}>
-      <span class="swatch" aria-hidden="true"></span><b>${figure(name)}</b> ${word}
-    </li>`;
+/** The rate at the pointer, or else the sum over the whole chart. */
+function amount(name, steps, pointed) {
+  return pointed ? perSecond(pointed[name]) : count(sumOf(steps, name));
+}
+
+function requestsLegend(steps, pointed) {
   const all = { name: "requests", word: "requests", meaning: "Requests of clients, at the nodes that report them" };
-  const shade = html`<li class="shade wide"><span class="swatch" aria-hidden="true"></span>incident</li>`;
-  return html`<ul id="traffic-legend" class="legend">${[all, ...ERRORS].map(item)}${incident ? shade : nothing}</ul>`;
+  return [all, ...ERRORS].map(
+    ({ name, word, meaning }) =>
+      html`<li class="${name} ${sumOf(steps, name) ? "" : "none"}" title=${meaning}>
+        ${swatch()}<b>${amount(name, steps, pointed)}</b> ${word}
+      </li>`,
+  );
 }
 
-function level(rate, yPx, widthPx) {
-  const name = rate >= 1e6 ? `${rate / 1e6}M/s` : rate >= 1000 ? `${rate / 1000}k/s` : rate ? `${rate}/s` : "0";
+const swatch = () => html`<span class="swatch" aria-hidden="true"></span>`;
+const shade = () => html`<li class="shade wide">${swatch()}incident</li>`;
+
+function level(value, { levelName }, yPx, widthPx) {
   return svg`
-    <line class=${rate ? "level" : "tick"} x1=${SCALE_PX} x2=${widthPx} y1=${Math.round(yPx) + 0.5} y2=${Math.round(yPx) + 0.5}></line>
-    <text class="level-name" x=${SCALE_PX - 6} y=${rate ? yPx + 4 : yPx}>${name}</text>`;
+    <line class=${value ? "level" : "tick"} x1=${SCALE_PX} x2=${widthPx} y1=${Math.round(yPx) + 0.5} y2=${Math.round(yPx) + 0.5}></line>
+    <text class="level-name" x=${SCALE_PX - 6} y=${value ? yPx + 4 : yPx}>${value ? levelName(value) : "0"}</text>`;
 }
 
-/** The requests, with a gap where no node has reported. */
-function curve(steps, y) {
-  return runs(steps).map(({ run }) => {
+/** The figure, with a gap where no node has reported, or where it has no value. */
+function curve(steps, { heightOf }, y) {
+  return runs(steps.map((step) => (step && heightOf(step) !== null ? step : null))).map(({ run }) => {
     const [first, last] = [run[0], run.at(-1)];
-    const middles = run.map((step) => `L${(step.leftPx + step.rightPx) / 2} ${y(step.requests)}`).join("");
-    const path = `M${first.leftPx} ${y(first.requests)}${middles}H${last.rightPx}`;
+    const middles = run.map((step) => `L${(step.leftPx + step.rightPx) / 2} ${y(heightOf(step))}`).join("");
+    const path = `M${first.leftPx} ${y(heightOf(first))}${middles}H${last.rightPx}`;
     return svg`<path class="area" d="${path}V${y(0)}H${first.leftPx}Z"></path><path class="line" d=${path}></path>`;
   });
 }
 
-function bars(step, y) {
+function bars(step, { errors }, y) {
   let basePx = y(0);
   const gapPx = Math.min(2, (step.rightPx - step.leftPx) / 6);
-  return ERRORS.filter(({ name }) => step[name] > 0).map(({ name }) => {
+  return errors.filter(({ name }) => step[name] > 0).map(({ name }) => {
     const heightPx = Math.max(BAR_PX_MIN, y(0) - y(step[name]));
     basePx -= heightPx;
     return svg`<rect class="errors ${name}" x=${step.leftPx} y=${basePx} width=${step.rightPx - step.leftPx - gapPx} height=${heightPx}></rect>`;
