@@ -68,6 +68,30 @@ async def test_one_failure_among_thousands_is_seen_at_its_time_beside_the_death_
     assert seen.complaints == []
 
 
+async def test_the_chart_shows_the_hit_ratio_on_request_or_while_the_headline_is_about_it(new_page):
+    past = [step(ago_s, hits=100, misses=0) for ago_s in (120, 118)] + [step(60, hits=25, misses=75)]
+    backend = backend_of(3, event(120, "member-dead", "n3"), past=tuple(past))
+    page, seen = await open_page(new_page, backend, LAPTOP[0], height=LAPTOP[1])
+    title, document = page.locator(".traffic h2"), backend.pages["/debug/cluster"]
+    await expect(title).to_contain_text("Requests and failures")
+    document["lead"] = {"code": "thrashing", "summary": "Too little memory", "nodes": [], "evidence": []}
+    await expect(title).to_contain_text("Hit ratio")
+    await expect(page.locator(".traffic .level-name")).to_have_text(["0", "50 %", "100 %"])
+    await expect(page.locator(".traffic .legend b")).to_have_text(["75 %", "225", "75"])
+    await expect(page.locator(".flag text")).to_have_text(["n3 dead"])
+    whole, quarter = await boxes(page, ".traffic .area")  # Steps without reads are gaps.
+    assert quarter["height"] == pytest.approx(whole["height"] / 4, abs=1)
+    await page.mouse.move(quarter["left"] + 2, quarter["top"])
+    await expect(page.locator(".traffic .legend b")).to_have_text(["25 %", "13/s", "38/s"])
+
+    await page.locator(".traffic").get_by_role("button", name="Requests").click()
+    await expect(title).to_contain_text("Requests and failures")
+    document["lead"] = None
+    await page.locator(".traffic").get_by_role("button", name="Hit ratio").click()
+    await expect(title).to_contain_text("Hit ratio")
+    assert seen.complaints == []
+
+
 async def test_only_changes_of_who_serves_get_a_flag(new_page):
     events = (
         event(290, "etcd-connected"), event(280, "member-alive", "n2"),

@@ -108,7 +108,7 @@ function page(top, overview) {
     <main id="main" class=${link.outdatedS === null ? "" : "outdated"}>
       ${banner(top, known)} ${keyFigures(overview)}
       <div class="first-columns">
-        ${nodeTable(overview, known)} ${traffic.show(known)}
+        ${nodeTable(overview, known)} ${traffic.show(top, known)}
         <div class="side">
           ${lastIncident(overview?.story, known)} ${causes(known)}
           <section class="panel key"></section>

@@ -1,12 +1,12 @@
-/** The chart of the first screen, which shows when trouble began: requests, their errors, and changes of membership. */
+/** The chart of the first screen, which shows when trouble began: requests and their errors or the hit ratio, and changes of membership. */
 
 import { html, nothing, svg } from "./vendor/lit-html.js";
 import { Frame, roundTop, timeAxis } from "./axes.js";
 import { runs } from "./charts.js";
-import { STEP_S } from "./history.js";
+import { STEP_S, hitRatio } from "./history.js";
 import { FLAG_ROW_PX, flags, milestones } from "./milestones.js";
 import { quiet } from "./parts.js";
-import { clock, count, duration, perSecond } from "./words.js";
+import { clock, count, duration, perSecond, share } from "./words.js";
 
 const STEP_MS = 1000 * STEP_S;
 const SCALE_PX = 44;
@@ -26,6 +26,7 @@ const ERRORS = [
 
 /** What the chart can show. `heightOf` is the curve at a step, or null; `errors` are drawn as bars. */
 const REQUESTS = {
+  name: "Requests",
   title: "Requests and failures",
   empty: "No requests",
   heightOf: (step) => step.requests,
@@ -35,12 +36,25 @@ const REQUESTS = {
   errors: ERRORS,
   legend: requestsLegend,
 };
+const HIT_RATIO = {
+  name: "Hit ratio",
+  title: "Hit ratio",
+  empty: "No reads",
+  heightOf: hitRatio,
+  topOf: () => 1,
+  isEmpty: (steps) => steps.every((step) => hitRatio(step) === null),
+  levelName: share,
+  errors: [],
+  legend: hitsLegend,
+};
 
 export class Traffic {
   #frame;
   #changed;
   /** Where the pointer is, from the picture's left edge; or null. */
   #pointerPx = null;
+  /** The figure that the reader has chosen. Until then, the chart shows the one that the headline is about. */
+  #chosen = null;
 
   constructor(changed) {
     this.#changed = changed;
@@ -55,10 +69,10 @@ export class Traffic {
     element.style.setProperty("--room", `${roomPx >= HEIGHT_PX_MIN ? roomPx : innerHeight}px`);
   }
 
-  show({ link }) {
+  show({ finding }, { link }) {
     const { gathered, history } = link;
     if (!gathered?.overview) return nothing;
-    const figure = REQUESTS;
+    const figure = this.#chosen ?? (finding?.code === "thrashing" ? HIT_RATIO : REQUESTS);
     const stretch = history.stretch(gathered.now_unix_ms);
     const period = { beginMs: (stretch.first - 1) * STEP_MS, endMs: gathered.now_unix_ms };
     const x = (atMs) => SCALE_PX + ((atMs - period.beginMs) / (period.endMs - period.beginMs)) * (this.#frame.widthPx - SCALE_PX - 1);
@@ -78,11 +92,23 @@ export class Traffic {
       <div class="panel-head">
         <h2 id="traffic-title">${figure.title} ${quiet(when)}</h2>
         <ul id="traffic-legend" class="legend">${figure.legend(known, pointed)}${incident ? shade() : nothing}</ul>
+        ${this.#choice(figure)}
       </div>
       <div class="traffic-picture" @pointermove=${point} @pointerleave=${point}>
         ${this.#frame.widthPx > SCALE_PX ? this.#picture(link, { figure, steps, pointed, incident }, period, x) : nothing}
       </div>
     </section>`;
+  }
+
+  #choice(shown) {
+    const button = (figure) => {
+      const choose = () => {
+        this.#chosen = figure;
+        this.#changed();
+      };
+      return html`<button type="button" aria-pressed=${String(figure === shown)} @click=${choose}>${figure.name}</button>`;
+    };
+    return html`<div class="choice" role="group" aria-label="Figure of the chart">${[REQUESTS, HIT_RATIO].map(button)}</div>`;
   }
 
   #picture(link, { figure, steps, pointed, incident }, period, x) {
@@ -133,8 +159,16 @@ function requestsLegend(steps, pointed) {
   );
 }
 
+function hitsLegend(steps, pointed) {
+  const ratio = hitRatio(pointed ?? { hits: sumOf(steps, "hits"), misses: sumOf(steps, "misses") });
+  return [
+    html`<li class="ratio">${swatch()}<b>${ratio === null ? "–" : share(ratio)}</b> of the reads hit</li>`,
+    ...["hits", "misses"].map((name) => html`<li><b>${amount(name, steps, pointed)}</b> ${name}</li>`),
+  ];
+}
+
 const swatch = () => html`<span class="swatch" aria-hidden="true"></span>`;
-const shade = () => html`<li class="shade wide">${swatch()}incident</li>`;
+const shade = () => html`<li class="shade">${swatch()}incident</li>`;
 
 function level(value, { levelName }, yPx, widthPx) {
   return svg`
