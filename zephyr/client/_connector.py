@@ -10,6 +10,8 @@ from typing import Any
 
 import aiohttp
 
+from zephyr.client._http import reset_on_close
+
 IDLE_CONNECTIONS_MAX = 200
 """Twice the operations in flight, because each burst of reads divides differently among the nodes."""
 
@@ -26,6 +28,30 @@ async def send_once(request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerT
         raise
     except (aiohttp.ClientOSError, aiohttp.ServerDisconnectedError) as error:
         raise ConnectionEndedError(str(error)) from error
+
+
+async def reset_if_unanswered(
+    request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType
+) -> aiohttp.ClientResponse:
+    """Reset the connection of a write that ends without a response. This works with any session's connector."""
+    request.response_class = _resetting(request.response_class)
+    return await send(request)
+
+
+@functools.lru_cache(maxsize=16)
+def _resetting(base: Any) -> type[aiohttp.ClientResponse]:
+    class ResettingResponse(base):  # type: ignore[misc]  # it is the session's
+        async def start(self, connection: aiohttp.connector.Connection) -> Any:
+            try:
+                return await super().start(connection)
+            except BaseException:
+                if (transport := connection.transport) is not None and not transport.is_closing():
+                    if (sock := transport.get_extra_info("socket")) is not None:
+                        reset_on_close(sock)
+                    transport.abort()
+                raise
+
+    return ResettingResponse
 
 
 class Connector(aiohttp.TCPConnector):

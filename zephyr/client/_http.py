@@ -12,6 +12,7 @@ import os
 import re
 import select
 import socket
+import struct
 from collections.abc import Callable, Iterator, Mapping
 from ssl import SSLContext, SSLEOFError
 from typing import Any, Protocol, TypeVar
@@ -33,6 +34,7 @@ _LINE_END = re.compile(rb"\n")
 _LENGTH = re.compile(r"(\d{1,18})(?:[ \t]*,[ \t]*\1)*", re.ASCII)
 """A length may be repeated, but not contradicted."""
 _CHUNK_SIZE = re.compile(rb"([0-9a-fA-F]{1,15})[ \t]*(?:;.*)?\r?")
+_NO_LINGER = struct.pack("HH" if os.name == "nt" else "ii", 1, 0)
 _FRAMING = {"content-length", "transfer-encoding"}
 
 Result = TypeVar("Result")
@@ -188,6 +190,11 @@ class Connection:
         """Close the socket."""
         self._sock.close()
 
+    def reset(self) -> None:
+        """Close the socket, and discard what it has not delivered."""
+        reset_on_close(self._sock)
+        self.close()
+
     # --- the three ways in which a body ends (RFC 9112, 6.3) -------------------------------------------
 
     def _framed(self, headers: Mapping[str, str]) -> Iterator[bytes]:
@@ -242,6 +249,12 @@ class Connection:
         if not (data := self._within_timeout(self._sock.recv, RECEIVE_BYTES)):
             raise ProtocolError(f"the connection was closed {when}")
         return data
+
+
+def reset_on_close(sock: socket.socket) -> None:
+    """After an orderly close, the kernel keeps sending for minutes. A write could then land on top of later ones."""
+    with contextlib.suppress(OSError, ValueError):  # It is closed already.
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _NO_LINGER)
 
 
 @functools.lru_cache(maxsize=64)  # Most lines are those of the last response.

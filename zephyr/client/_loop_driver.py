@@ -15,7 +15,7 @@ import aiohttp
 from yarl import URL
 
 from zephyr.client._async_race import AsyncRace, AsyncRaces
-from zephyr.client._connector import Connector, send_once
+from zephyr.client._connector import Connector, reset_if_unanswered, send_once
 from zephyr.client._driving import drive_async
 from zephyr.client._fills import Fill, FillSteps, Operation
 from zephyr.client._hooks import Scope
@@ -268,7 +268,7 @@ class LoopDriver:
             allow_redirects=False,
             auto_decompress=False,
             raise_for_status=False,
-            middlewares=self._middlewares,
+            middlewares=(*self._middlewares, reset_if_unanswered) if request.is_write else self._middlewares,
         ) as raw:
             headers = {name.lower(): text for name, text in raw.headers.items()}
             if len(headers) < len(raw.headers):

@@ -227,7 +227,10 @@ class Client(BaseClient[None, Lock]):
         try:
             return self._exchange(connection, send, watch)
         except BaseException as error:
-            connection.close()
+            if send.request.is_write:
+                connection.reset()
+            else:
+                connection.close()
             if isinstance(error, OSError):
                 return Failed(send.url, error, was_sent=True)
             raise
