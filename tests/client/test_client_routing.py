@@ -70,6 +70,13 @@ def test_an_error_of_the_second_attempt_neither_ends_the_first_nor_hides_a_third
     assert (cluster.run(cluster.client.get_many(["k"])), cluster.asked()) == ([{"k": b"v"}], {})
 
 
+def test_a_scan_does_not_wait_for_a_hung_home_node(model):
+    cluster = model(3)
+    cluster.bodies["/scan?limit=1000"] = b'{"keys": ["k"], "cursor": null}'
+    slow(cluster, 0)
+    assert (cluster.run(cluster.client.scan_page()), cluster.took_s < 0.5) == ([([b"k"], None)], True)
+
+
 def test_a_write_and_a_plain_request_keep_their_timeout(model):
     for send, kind in ((lambda c: c.incr("k"), OutcomeUnknownError), (lambda c: c.request("GET", "/kv/k"), Response)):
         cluster = model(3)

@@ -1,4 +1,4 @@
-"""Chooses the nodes for strict reads of keys, which any node answers alike.
+"""Chooses the nodes for strict reads of keys and for scans, which any node answers alike.
 
 See docs/internals/decisions/client.md#routing-of-reads.
 
@@ -67,7 +67,7 @@ class Router:
         self._is_shuffled = is_shuffled
         self._asking = PROBE._replace(headers={**PROBE.headers, **credentials})
         self._quorums = Quorums()
-        self._of_keys, self._of_batches = Latency(), Latency()
+        self._of_keys, self._of_batches, self._of_scans = Latency(), Latency(), Latency()
         self._budget = HedgeBudget()
         self._writes = WriteWatch(self._nodes, self._quorums, self._ask_facts)
         self._roll_call = RollCall(self.table)
@@ -169,7 +169,9 @@ class Router:
     # --- hedges -------------------------------------------------------------------------------------
 
     def _hedged(self, node: Address, request: Request) -> Steps[Response | Failed]:
-        latency = self._of_keys if request.body is None else self._of_batches
+        assert request.read is not None
+        of_many = self._of_scans if request.body is None else self._of_batches
+        latency = of_many if request.read.key is None else self._of_keys
         silence_s, began_s = latency.silence_s(request.timeout_s), monotonic_s()
         self._budget.earn()
         hedge = Hedge(silence_s, partial(self._ask_others, node, request))

@@ -90,7 +90,7 @@ class KeyRead(NamedTuple):
     """What the choice of a node for a read of keys depends on."""
 
     key: bytes | None
-    """None for several keys."""
+    """None for several keys, and for a scan."""
     quorum: int | str | None
 
 

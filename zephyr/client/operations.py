@@ -426,7 +426,8 @@ class Operations:
     def scan_page(self, prefix: Key = "", cursor: str | None = None) -> Steps[tuple[list[bytes], str | None]]:
         """Return one page of keys, which may be empty, and the cursor of the next page, or None at the end."""
         target = self._target("/scan", prefix=to_bytes(prefix) or None, limit=PAGE_KEYS_MAX, cursor=cursor or None)
-        page = checked((yield from self.request("GET", target))).json()
+        request = Request("GET", target, None, {}, self.timeout_s, read=KeyRead(None, None))
+        page = checked((yield from self._send(request))).json()
         if not cursor:
             _warn_of_pattern(prefix)
         # A key that is being filled stays listed: whoever scans to delete must invalidate that fill too.
