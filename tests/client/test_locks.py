@@ -69,6 +69,8 @@ class OneKey:
 
 
 class Awaited:
+    _finish = staticmethod(asyncio.create_task)
+
     def __init__(self, target):
         self._target = target
 
@@ -171,6 +173,23 @@ def test_a_token_that_the_caller_gives_may_be_another_holders(new):
     key, lock = new()
     key.store(b"host-1")
     assert not lock.acquire(blocking=False, token=b"host-1")
+
+
+@pytest.mark.parametrize("token", [None, b"host-1"])
+def test_a_release_keeps_the_token_of_the_next_holder_of_its_lock_object(token):
+    key = OneKey()
+    lock, delete = locks.Lock(key, "name", 10), key.delete
+
+    def delete_and_hand_over(name, *, if_match):
+        key.delete = delete
+        delete(name, if_match=if_match)
+        assert lock.acquire(token=token)
+
+    lock.acquire(token=token)
+    key.delete = delete_and_hand_over
+    lock.release()
+    lock.release()
+    assert key.value is None
 
 
 def test_a_waiter_gets_the_lock_when_it_expires_or_gives_up_in_time(new):

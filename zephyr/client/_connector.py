@@ -34,7 +34,8 @@ async def reset_if_unanswered(
     request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType
 ) -> aiohttp.ClientResponse:
     """Reset the connection of a write that ends without a response. This works with any session's connector."""
-    request.response_class = _resetting(request.response_class)
+    base: Any = request.response_class
+    request.response_class = _resetting(base)
     return await send(request)
 
 

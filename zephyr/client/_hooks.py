@@ -2,10 +2,13 @@
 
 A client runs each operation within a `Scope`. Without a hook, that is one shared object, which only counts. A near hit
 is reported after its copy was found, so that its short way needs no scope.
+
+A hook is called once for each operation. The one in `otel` needs more than a `Call` tells, and finds it in `Details`.
 """
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import inspect
 import logging
@@ -17,8 +20,9 @@ from collections.abc import Callable, Collection, Generator, Iterable, Mapping
 from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from functools import partial
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, Protocol, TypeAlias, TypeVar
 
+from zephyr.client._contexts import assigned
 from zephyr.client.errors import ClientError, ConditionFailedError
 from zephyr.client.failover import Overtaken, Send
 from zephyr.client.messages import Call, Miss, Response, Stats
@@ -31,10 +35,47 @@ AnySteps: TypeAlias = Generator[Any, Any, Result]
 
 _HEADER = re.compile(r"[-\w]+\n[ -~]*", re.ASCII)
 """A name and a value, with a line break between them."""
-_IS_IN_HOOK = ContextVar("is_in_hook", default=False)
-"""A hook may use a client, for example to count in the cache. Reporting those operations would never end."""
+HOOKED: ContextVar[Details | None] = ContextVar("hooked", default=None)
+"""The operation whose hook is running. A hook may use a client, and reporting those operations would never end."""
+_IS_INTERNAL = ContextVar("is_internal", default=False)
+_HANDLES: ContextVar[Callable[[ClientError], bool] | None] = ContextVar("handles", default=None)
+_OPERATIONS = {"GET": "get", "PUT": "set", "DELETE": "delete", "POST": "incr"}
+"""The names of a fill's requests."""
 
 log = logging.getLogger(__package__)
+
+
+class Tracer(Protocol):
+    """A hook that also wants to see single requests."""
+
+    def __call__(self, call: Call) -> AbstractContextManager[object]:
+        """Return the block around an operation, or around a request of a fill."""
+
+    def muted(self) -> AbstractContextManager[object]:
+        """Return the block around a call of aiohttp, in which nobody else traces."""
+
+
+@dataclasses.dataclass
+class Details:
+    """What a `Tracer` and the client tell each other about an operation."""
+
+    is_fill: bool = False
+    is_local: bool = False
+    """Whether it is answered without a request."""
+    is_handled: bool = False
+    """Whether the client has a way around its error."""
+    tracer: Tracer | None = None
+    """A tracer leaves itself here, because it may be only a part of the client's hook."""
+
+
+def internal_reads() -> AbstractContextManager[None]:
+    """Return a block whose reads do not count, because their results are not what the caller has asked for."""
+    return assigned(_IS_INTERNAL, value=True)
+
+
+def handling(is_handled: Callable[[ClientError], bool]) -> AbstractContextManager[None]:
+    """Return a block that has a way around some refusals, which are then no errors to a trace."""
+    return assigned(_HANDLES, is_handled)
 
 
 class Scope:
@@ -56,6 +97,8 @@ class Scope:
 
     def count(self, found: Result) -> Result:
         """Count what the cluster has returned for one key, and return that."""
+        if _IS_INTERNAL.get():
+            return found
         if found is None or isinstance(found, Miss):
             self.stats.misses += 1
         else:
@@ -66,15 +109,16 @@ class Scope:
 class _HookedScope(Scope):
     """The block around an operation that a hook sees. It adds its counts to `totals` when it ends."""
 
-    def __init__(self, observer: Observer, call: Call, totals: Stats) -> None:
+    def __init__(self, observer: Observer, hook: Hook, call: Call, totals: Stats, details: Details) -> None:
         super().__init__(Stats())
-        self._observer, self._call, self._totals = observer, call, totals
+        self._observer, self._hook, self._call, self._totals = observer, hook, call, totals
+        self._details = details
         self._block: AbstractContextManager[object] | None = None
         self._headers: dict[str, str] = {}
         self._failure: ClientError | None = None
 
     def __enter__(self) -> Scope:
-        self._observer.run_hook(self._begin)
+        self._observer.run_hook(self._begin, self._details)
         return self
 
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
@@ -82,14 +126,16 @@ class _HookedScope(Scope):
         self._call.stats = with_near_hits(self.stats)
         self._call.error = self._failure if error is None and self.stats.errors else error
         self._failure = None  # Its traceback refers to this scope.
+        if isinstance(error, ClientError) and (is_handled := _HANDLES.get()) is not None:
+            self._details.is_handled = is_handled(error)
         if self._block is not None:  # It is not given the exception, so it can neither swallow nor replace it.
-            self._observer.run_hook(partial(self._block.__exit__, None, None, None))
+            self._observer.run_hook(partial(self._block.__exit__, None, None, None), self._details)
 
     def _begin(self) -> None:
-        assert self._observer.hook is not None
-        block = self._observer.hook(self._call)
+        block = self._hook(self._call)
         block.__enter__()
         self._block = block
+        self._observer.tracer = self._details.tracer or self._observer.tracer
         headers = dict(self._call.headers)
         if not all(_HEADER.fullmatch(name + "\n" + text) for name, text in headers.items()):
             raise ValueError("a hook's headers need plain names, and values of printable ASCII")
@@ -97,7 +143,31 @@ class _HookedScope(Scope):
 
     def carry(self, steps: AnySteps[Result]) -> AnySteps[Result]:
         """Add the hook's headers to each request, and note who has responded. Work in the background gets none."""
-        return self._carry(steps, is_hedge=False)
+        steps = self._carry(steps, is_hedge=False)
+        details = self._details
+        return self._traced(steps, details.tracer) if details.tracer is not None and details.is_fill else steps
+
+    def _traced(self, steps: AnySteps[Result], tracer: Tracer) -> AnySteps[Result]:
+        """Give each request of a fill a scope of its own. It lasts through all attempts."""
+        with contextlib.ExitStack() as block, contextlib.closing(steps):
+            scope, method, outcome = None, "", None
+            try:
+                while True:
+                    step = steps.send(outcome)
+                    if not isinstance(step, Send):
+                        outcome = yield step
+                        continue
+                    if scope is None or step.request.method != method:
+                        block.close()
+                        method = step.request.method
+                        call = Call(_OPERATIONS.get(method, method), self._call.keys, self._call.database)
+                        scope = _HookedScope(self._observer, tracer, call, Stats(), Details())
+                        block.enter_context(scope)
+                    outcome = yield scope._with_headers(step)
+                    scope._note(step, outcome)
+            except StopIteration as stop:
+                result: Result = stop.value
+                return result
 
     def _carry(self, steps: AnySteps[Result], *, is_hedge: bool) -> AnySteps[Result]:
         outcome = None
@@ -144,6 +214,8 @@ class Observer:
         self._of_functions: dict[int, Stats] = {}
         self._unhooked = Scope(self.own)
         self._has_warned = False
+        self.tracer: Tracer | None = None
+        """The last one that has made itself known. Requests in the background belong to no operation."""
 
     def stats(self) -> Stats:
         """Return the sum of all counts."""
@@ -157,15 +229,25 @@ class Observer:
         self._of_functions[id(stats)] = stats
         weakref.finalize(function, _retire, self._of_functions, stats, self.own)
 
-    def scope(self, operation: str, keys: Iterable[Key], totals: Stats | None = None, function: str = "") -> Scope:
+    def scope(
+        self,
+        operation: str,
+        keys: Iterable[Key],
+        totals: Stats | None = None,
+        function: str = "",
+        *,
+        is_fill: bool = False,
+        is_local: bool = False,
+    ) -> Scope:
         """Return the block for an operation. It counts in `totals`, if those are not the client's own."""
-        if self.hook is None or _IS_IN_HOOK.get():
+        if self.hook is None or HOOKED.get() is not None:
             return self._unhooked if totals is None else Scope(totals)
-        return _HookedScope(self, Call(operation, tuple(keys), self._database, function), totals or self.own)
+        call = Call(operation, tuple(keys), self._database, function)
+        return _HookedScope(self, self.hook, call, totals or self.own, Details(is_fill, is_local))
 
     def scope_of_fill(self, key: Key, function: str, totals: Stats) -> Scope:
         """Return the block for a call of a cached function, or without its name for one of `get_or_set`."""
-        return self.scope("cached" if function else "get_or_set", (key,), totals, function)
+        return self.scope("cached" if function else "get_or_set", (key,), totals, function, is_fill=True)
 
     def report_copies(self, operation: str, keys: Collection[Key], near_hits: int) -> None:
         """Report an operation that the near cache has served. The keys without a near hit had copies of misses."""
@@ -174,9 +256,15 @@ class Observer:
             self.own.near_hits += near_hits
             self.own.misses += misses
             return
-        with self.scope(operation, keys) as scope:
+        with self.scope(operation, keys, is_local=True) as scope:
             scope.stats.near_hits += near_hits
             scope.stats.misses += misses
+
+    def count_misses(self, operation: str, keys: Collection[Key], *, is_reported: bool) -> None:
+        """Count a read that an outage has turned into misses. The hook sees it, unless it has seen it fail."""
+        with self._unhooked if is_reported else self.scope(operation, keys, is_local=True) as scope:
+            for _ in keys:
+                scope.count(None)
 
     def reporting(
         self, function: str, find: Callable[..., tuple[bytes, Result]]
@@ -186,15 +274,15 @@ class Observer:
         def find_and_report(args: Arguments, kwargs: dict[str, Any]) -> tuple[bytes, Result]:
             key, make = find(args, kwargs)
             if make is not None:
-                with self.scope_of_fill(key, function, Stats()) as scope:
+                with self.scope("cached", (key,), Stats(), function, is_local=True) as scope:
                     scope.stats.near_hits += 1
             return key, make
 
         return find if self.hook is None else find_and_report
 
-    def run_hook(self, part: Callable[[], object]) -> None:
+    def run_hook(self, part: Callable[[], object], details: Details) -> None:
         """Run the beginning or the end of the hook. Only its first failure is a warning, because all calls may fail."""
-        token = _IS_IN_HOOK.set(True)
+        token = HOOKED.set(details)
         try:
             part()
         except Exception as error:
@@ -203,7 +291,7 @@ class Observer:
             level, self._has_warned = logging.DEBUG if self._has_warned else logging.WARNING, True
             log.log(level, "the client's hook has failed, which does not affect the operation", exc_info=True)
         finally:
-            _IS_IN_HOOK.reset(token)
+            HOOKED.reset(token)
 
 
 def keys_reader(

@@ -18,12 +18,12 @@ from zephyr.client._async_race import AsyncRace, AsyncRaces
 from zephyr.client._connector import Connector, reset_if_unanswered, send_once
 from zephyr.client._driving import drive_async
 from zephyr.client._fills import Fill, FillSteps, Operation
-from zephyr.client._hooks import Scope
+from zephyr.client._hooks import Observer, Scope
 from zephyr.client._lookups import Lookups, outcome_of
 from zephyr.client._near.process import Computation
 from zephyr.client._near.session import obstacle_of, tls_of
 from zephyr.client._outage import Outages
-from zephyr.client._policy import Policy
+from zephyr.client._policy import RELEASE_WAIT_MAX_S, Policy
 from zephyr.client.errors import UnavailableError
 from zephyr.client.failover import CONNECT_SHARE, Failed, Hedge, Overtaken, Pause, Resolve, Result, Send, Step, Steps
 from zephyr.client.messages import Response, Stats
@@ -36,8 +36,6 @@ IN_FLIGHT_MAX = 100
 HEDGES_SHARE = 1 / 20
 """Operations leave this share of a given session's connections to hedges and checks, and at least one."""
 TURN_WAIT_MAX_S = 30.0
-RELEASE_WAIT_MAX_S = 0.25
-"""How long an exception or a cancellation waits for its fill lease's removal, which then goes on in the background."""
 WHOLE_BODY_BYTES_MAX = 1 << 20
 """aiohttp wants larger bodies as files, which it writes in pieces."""
 
@@ -77,10 +75,17 @@ class LoopDriver:
     """Performs the I/O of one client on one event loop."""
 
     def __init__(
-        self, outages: Outages, lookups: Lookups, session: aiohttp.ClientSession | None, *, has_tls: bool
+        self,
+        outages: Outages,
+        observer: Observer,
+        lookups: Lookups,
+        session: aiohttp.ClientSession | None,
+        *,
+        has_tls: bool,
     ) -> None:
         """Without `has_tls`, the session's TLS settings apply."""
         self._outages, self._lookups, self._has_tls = outages, lookups, has_tls
+        self._observer = observer
         self._session = session
         self._owns_session = session is None
         # A request's middlewares replace those of its session, for which aiohttp has no public name.
@@ -96,13 +101,13 @@ class LoopDriver:
         """The number of operations that hold the semaphore."""
         self._probes: set[asyncio.Task[Any]] = set()
         self._writes: set[asyncio.Task[Any]] = set()
-        """The writes of fills. They finish even if their caller is cancelled, so that no fill lease is left behind."""
+        """The writes of fills and locks. They finish even if their caller is cancelled, so that nothing stays taken."""
         self._fills: dict[Fill, list[asyncio.Task[Any]]] = {}
         """The calls of `get_or_set` that are under way, each with its writes."""
 
     @property
     def is_idle(self) -> bool:
-        return not (self._running or self._fills)
+        return not (self._running or self._fills or self._writes)
 
     async def close(self) -> None:
         for fill, writes in self._fills.items():
@@ -114,6 +119,10 @@ class LoopDriver:
         if self._owns_session and self._session is not None:
             session, self._session = self._session, None
             await session.close()
+
+    def finish(self, work: Coroutine[Any, Any, Result]) -> asyncio.Task[Result]:
+        """Begin work that `close` waits for."""
+        return _begin(work, self._writes)
 
     async def get_or_set(self, key: Key, make: Callable[[], object], policy: Policy, scope: Scope) -> Any:
         fill = Fill(self._outages, key, policy, scope.stats)
@@ -236,7 +245,10 @@ class LoopDriver:
 
     async def _send(self, step: Send, session: aiohttp.ClientSession | None = None) -> Response | Failed:
         try:
-            return await self._exchange(step, session or self._shared_session())
+            if (tracer := self._observer.tracer) is None:
+                return await self._exchange(step, session or self._shared_session())
+            with tracer.muted():
+                return await self._exchange(step, session or self._shared_session())
         except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError, aiohttp.InvalidURL) as error:
             return Failed(step.url, error)
         except (aiohttp.ClientError, OSError, UnicodeError, asyncio.TimeoutError) as error:

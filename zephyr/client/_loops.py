@@ -92,9 +92,11 @@ class _LoopCloser:
             self.loop.run_until_complete(work)
 
     async def _close_all(self) -> None:
-        for client in list(self.drivers):
-            self.drop(client)
-        await asyncio.gather(*self._closing)
+        while self.drivers or self._closing:  # The release of a lock may need a new driver.
+            for client in list(self.drivers):
+                self.drop(client)
+            await asyncio.gather(*self._closing)
+            await asyncio.sleep(0)  # The tasks leave `_closing` in a callback.
 
     def drop(self, client: object) -> None:
         """Close a driver. A call that begins meanwhile gets a new one."""

@@ -34,6 +34,7 @@ PROBE_PAUSE_S = 0.5
 IDLE_MAX_S = 60.0
 """Probing ends after this time without a call."""
 PROBED_KEYS_MAX = 8
+PROBE_KEY = b"zephyr-probe:"
 REVIVAL_POLLS = 10
 """A call looks so often whether a new prober has closed the breaker, within `SLOW_SHARE` of the timeout."""
 _NO_VERSION = conditions(f'"{"0" * 32}"')
@@ -55,6 +56,11 @@ class Outage:
         self._revive_at_s = 0.0
         self._is_logged = False
         copy_at_fork(self, "_probed_until_s")
+
+    @property
+    def is_open(self) -> bool:
+        """Whether it covers all keys. Asking does not keep its probers going."""
+        return self._until_s > 0 and monotonic_s() < self._until_s
 
     def covers(self, key: Key) -> bool:
         """Return whether a call for this key should bypass the cluster."""
@@ -84,7 +90,7 @@ class Outage:
     def open_if_slow(self, key: Key, took_s: float) -> Steps[None]:
         """Like `failed`, for a caller that has its own warning."""
         if took_s >= self._operations.timeout_s * SLOW_SHARE:
-            self._until_s = self._deadline_s()
+            self._until_s, self._called_at_s = self._deadline_s(), monotonic_s()  # A long call was no idle time.
             probed = self._probed_keys()
             if key not in probed and len(probed) < PROBED_KEYS_MAX:
                 self._probed_until_s[key] = self._until_s
@@ -119,7 +125,7 @@ class Outage:
         """Only a round that has ended renews the outage, or probers that never get that far would keep it for ever."""
         probed_until_s = self._probed_until_s
         while probed_until_s is self._probed_until_s and monotonic_s() < self._called_at_s + IDLE_MAX_S:
-            if self._until_s and (yield from self._is_served(b"zephyr-probe:" + os.urandom(8).hex().encode())):
+            if self._until_s and (yield from self._is_served(PROBE_KEY + os.urandom(8).hex().encode())):
                 self.answered()
             if not self._until_s and (yield from self._is_served(key)):
                 break

@@ -15,6 +15,8 @@ LEASE_S = 10.0
 DURATION_MIN_S = 0.001
 DURATION_MAX_S = 3650 * 86400.0
 """The longest TTL that a node accepts."""
+RELEASE_WAIT_MAX_S = 0.25
+"""How long a cancellation waits for the removal of its fill lease or lock, which then goes on in the background."""
 GRACE_S = 300
 """A lapsed fill lease stays stored this long, so that a slow caller can still fill. All clients must agree on it."""
 

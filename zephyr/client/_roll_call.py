@@ -11,15 +11,25 @@ response ends the roll call, whatever its status, and whichever request it belon
     has timed out        has had no response for twice the timeout          ends, once it has waited as long itself
 
 No attempt is ever interrupted, so a slow transfer goes on, and the usual rules tell what has become of a write.
+
+Some calls are several requests, such as a lock's write and the read that settles its outcome. Within `one_wait`, a
+request goes on with the silence in which the one before it has timed out. A *brief* call, which is for a known outage,
+begins with its roll call, and sends nothing unless an address answers. So it leaves no write behind in a hung node.
 """
 
 from __future__ import annotations
 
+import contextlib
 import math
+from collections.abc import Iterator
+from contextvars import ContextVar
 from functools import partial
 
 from zephyr.client._addresses import Address, AddressTable, Host
+from zephyr.client._contexts import assigned
+from zephyr.client.errors import ClientError, UnreachableError
 from zephyr.client.failover import (
+    CONNECT_SHARE,
     PROBE,
     Attempts,
     Background,
@@ -48,6 +58,35 @@ REST_TIMEOUTS = 6
 """A request sends no probes for so long, once an address that left it waiting has answered one. That may be a proxy
 with a hung node, and further probes could take each good turn of its round robin."""
 POLL_S = 0.05
+BRIEF_S = 0.5
+"""How long a brief call waits for any address. A response that is no older than this counts too."""
+BRIEF_WAVE_GAP_S = 0.2
+"""Brief calls share their probes, but each needs some from after its own start, or it could miss the outage's end."""
+BRIEF_POLL_S = 0.005
+
+
+class _Call:
+    """What the requests of one call share."""
+
+    def __init__(self, *, is_brief: bool) -> None:
+        self.is_brief = is_brief
+        self.began_s = monotonic_s()
+        self.silence: tuple[float, Failed] | None = None
+        """If its last request has ended with a timeout: since when that had waited, and its failure."""
+
+
+_CALL: ContextVar[_Call | None] = ContextVar("call", default=None)
+
+
+@contextlib.contextmanager
+def one_wait(*, is_brief: bool = False) -> Iterator[None]:
+    """Return the block around the requests of one call. Within another such block, they belong to that call."""
+    call = _Call(is_brief=is_brief)
+    with assigned(_CALL, _CALL.get() or call):
+        try:
+            yield
+        finally:
+            call.is_brief = False  # A thread in the background may have inherited it.
 
 
 class _Wait:
@@ -62,6 +101,15 @@ class _Wait:
         self.sends: list[Send] = []
 
 
+class _Wave:
+    """One probe of each address, for a request."""
+
+    def __init__(self, wait: _Wait) -> None:
+        self.wait = wait
+        self.hopes: set[object] = {self}
+        """The probes and lookups that have not failed, and the wave itself until it has begun them all."""
+
+
 class RollCall:
     """The probes of one client. Each waiting request drives them, so a fork or a closed event loop stops nothing."""
 
@@ -69,12 +117,26 @@ class RollCall:
         self._table = table
         self._began_s = self._wave_s = self._answered_s = -math.inf
         self._requests_until_early = 0
+        self._brief_wave = _Wave(_Wait(0, -math.inf))
+
+    @property
+    def is_unanswered(self) -> bool:
+        """Whether no address has answered since the last roll call began."""
+        return self.heard_s() < self._began_s
 
     def bound(self, steps: Steps[Response], attempts: Attempts) -> Steps[Response]:
-        """Take the steps of a request, until they end or all addresses are silent. Raises ClientError."""
+        """Return the steps of a request, which end early if all addresses are silent. They raise ClientError."""
+        call = _CALL.get()
+        if attempts.ends_in_silence:
+            steps = self._until_silent(steps, attempts, call)
+        return self._once_answered(steps, call) if call is not None and call.is_brief else steps
+
+    def _until_silent(self, steps: Steps[Response], attempts: Attempts, call: _Call | None) -> Steps[Response]:
         wait = _Wait(attempts.request.timeout_s, step_s := monotonic_s())
         self._requests_until_early -= 1
         result = timed_out = None
+        if call is not None and call.silence is not None:
+            (wait.since_s, timed_out), call.silence = call.silence, None
         try:
             while True:
                 step = steps.send(result)
@@ -89,6 +151,10 @@ class RollCall:
                 self._put_off_early_calls()
             response: Response = stop.value
             return response
+        except ClientError:
+            if call is not None and timed_out is not None:
+                call.silence = wait.since_s, timed_out
+            raise
         finally:
             wait.is_over = True
             steps.close()
@@ -121,6 +187,28 @@ class RollCall:
             yield Pause(POLL_S)
         return False
 
+    def _once_answered(self, steps: Steps[Response], call: _Call) -> Steps[Response]:
+        """Take the steps of a brief call's request if some address answers. The call is then an ordinary one."""
+        wave = None
+        while self.heard_s() < call.began_s - BRIEF_S:
+            if monotonic_s() >= call.began_s + BRIEF_S or (wave is not None and not wave.hopes):
+                raise UnreachableError("the cluster is still unavailable: no address has answered, so nothing was sent")
+            wave = wave or (yield from self._brief_wave_since(call.began_s))
+            yield Pause(BRIEF_POLL_S)
+        call.is_brief = False
+        return (yield from steps)
+
+    def _brief_wave_since(self, began_s: float) -> Steps[_Wave | None]:
+        """Return a wave that is no older than a call, or None if it is too soon for another."""
+        wave, now_s = self._brief_wave, monotonic_s()
+        if wave.wait.since_s >= began_s:
+            return wave
+        if wave.hopes and now_s < wave.wait.since_s + BRIEF_WAVE_GAP_S:
+            return None
+        self._brief_wave = wave = _Wave(_Wait(BRIEF_S / CONNECT_SHARE / SILENCE_TIMEOUTS, now_s))
+        yield from self._probe_all(wave)
+        return wave
+
     # --- probes -------------------------------------------------------------------------------------
 
     def _watch(self, wait: _Wait) -> Steps[None]:
@@ -137,7 +225,7 @@ class RollCall:
     def _is_wave_due(self, wait: _Wait) -> bool:
         if (now_s := monotonic_s()) < wait.rests_until_s:
             return False
-        if now_s < max(wait.since_s, self._heard_s()) + wait.timeout_s * FIRST_WAVE_SHARE or not self._may_call(wait):
+        if now_s < max(wait.since_s, self.heard_s()) + wait.timeout_s * FIRST_WAVE_SHARE or not self._may_call(wait):
             return False
         share = min(1, self._size() / PROBES_PER_TIMEOUT) if wait.has_timed_out else 1
         return now_s >= self._wave_s + wait.timeout_s * share
@@ -147,27 +235,37 @@ class RollCall:
             self._began_s = monotonic_s()
         self._wave_s = monotonic_s()
         self._put_off_early_calls()
-        for host, addresses in self._table.view().order.items():
-            for address in addresses:
-                yield self._probe(host, address.ip, wait)
-            if not host.is_literal:  # The name may be new, or have moved.
-                yield Background(self._probe_new_addresses(host, addresses, wait))
+        yield from self._probe_all(_Wave(wait))
 
     def _put_off_early_calls(self) -> None:
         self._requests_until_early = REQUESTS_PER_EARLY_PROBE * self._size()
 
-    def _probe_new_addresses(self, host: Host, known: tuple[Address, ...], wait: _Wait) -> Steps[None]:
-        found = yield Resolve(host.url, SILENCE_TIMEOUTS * wait.timeout_s, partial(self._table.learn, host))
+    def _probe_all(self, wave: _Wave) -> Steps[None]:
+        for host, addresses in self._table.view().order.items():
+            for address in addresses:
+                yield self._probe(host, address.ip, wave)
+            if not host.is_literal:  # The name may be new, or have moved.
+                wave.hopes.add(host)
+                yield Background(self._probe_new_addresses(host, addresses, wave))
+        wave.hopes.discard(wave)
+
+    def _probe_new_addresses(self, host: Host, known: tuple[Address, ...], wave: _Wave) -> Steps[None]:
+        found = yield Resolve(host.url, SILENCE_TIMEOUTS * wave.wait.timeout_s, partial(self._table.learn, host))
         for ip in () if isinstance(found, Failed) else set(found) - {address.ip for address in known}:
-            yield self._probe(host, ip, wait)
+            yield self._probe(host, ip, wave)
+        wave.hopes.discard(host)
 
-    def _probe(self, host: Host, ip: str, wait: _Wait) -> Probe:
-        request = PROBE._replace(timeout_s=SILENCE_TIMEOUTS * wait.timeout_s)
+    def _probe(self, host: Host, ip: str, wave: _Wave) -> Probe:
+        request = PROBE._replace(timeout_s=SILENCE_TIMEOUTS * wave.wait.timeout_s)
         probe = Send(host.url, ip, request, needs_new_connection=True)
-        return Probe(probe, partial(self._note, probe, wait))
+        wave.hopes.add(id(probe))
+        return Probe(probe, partial(self._note, probe, wave))
 
-    def _note(self, probe: Send, wait: _Wait, result: object) -> None:
-        if not isinstance(result, Failed):  # A probe that could not be sent proves no silence either.
+    def _note(self, probe: Send, wave: _Wave, result: object) -> None:
+        wait = wave.wait
+        if isinstance(result, Failed):
+            wave.hopes.discard(id(probe))
+        else:  # A probe that could not be sent proves no silence either.
             self._answered_s = monotonic_s()
             if any((send.url, send.address) == (probe.url, probe.address) for send in wait.sends):
                 wait.rests_until_s = self._answered_s + REST_TIMEOUTS * wait.timeout_s
@@ -175,15 +273,16 @@ class RollCall:
     # --- what is known ------------------------------------------------------------------------------
 
     def _may_call(self, wait: _Wait) -> bool:
-        if wait.has_timed_out or (heard_s := self._heard_s()) < self._began_s:
+        if wait.has_timed_out or self.is_unanswered:
             return True
-        return heard_s <= wait.since_s and self._requests_until_early <= 0
+        return self.heard_s() <= wait.since_s and self._requests_until_early <= 0
 
     def _is_open(self, wait: _Wait) -> bool:
         """Return whether a roll call has had no response so far, and still has probes under way."""
-        return self._heard_s() < self._began_s and monotonic_s() < self._wave_s + SILENCE_TIMEOUTS * wait.timeout_s
+        return self.is_unanswered and monotonic_s() < self._wave_s + SILENCE_TIMEOUTS * wait.timeout_s
 
-    def _heard_s(self) -> float:
+    def heard_s(self) -> float:
+        """Return when any address has last answered."""
         return max([self._answered_s, *(address.heard_s for address in self._table.view().addresses)])
 
     def _size(self) -> int:

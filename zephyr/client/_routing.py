@@ -70,7 +70,7 @@ class Router:
         self._of_keys, self._of_batches, self._of_scans = Latency(), Latency(), Latency()
         self._budget = HedgeBudget()
         self._writes = WriteWatch(self._nodes, self._quorums, self._ask_facts)
-        self._roll_call = RollCall(self.table)
+        self.roll_call = RollCall(self.table)
         self._slots: SlotMap | None = None
         self._owners: tuple[list[Address | None], Sequence[int]] = [], ()
         """Nodes in the failover order of the last survey, and for each slot the position of its first owner there.
@@ -85,8 +85,7 @@ class Router:
         """Get a response from some node. Raises ClientError."""
         if attempts.request.is_write:
             self._quorums.note_write(attempts.request.target)
-        steps = self._nodes.exchange(attempts, self._round)
-        return self._roll_call.bound(steps, attempts) if attempts.ends_in_silence else steps
+        return self.roll_call.bound(self._nodes.exchange(attempts, self._round), attempts)
 
     def note_cold_start(self) -> None:
         """Keep the next reads at the home node. A new event loop has no connections, and may serve only one request."""

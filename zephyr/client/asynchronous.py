@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import functools
 import sys
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
@@ -66,7 +67,7 @@ class AsyncClient(BaseClient[Awaited[None], AsyncLock]):
         """`urls` defaults to `ZEPHYR_URL`. A given `session` provides the connections and the loop, and stays open."""
         super().__init__(Operations(urls, stream_session=session, **options), hook, options.get("database", 0))
         has_tls = session is None or names_authorities(options.get("ca"))
-        make = functools.partial(LoopDriver, self._outages, Lookups(), session, has_tls=has_tls)
+        make = functools.partial(LoopDriver, self._outages, self._observer, Lookups(), session, has_tls=has_tls)
         self._drivers = PerLoop(make) if session is None else OnOneLoop(make(), session)
 
     async def get(self, key: Key, *, r: Quorum = None) -> bytes | None:
@@ -96,9 +97,11 @@ class AsyncClient(BaseClient[Awaited[None], AsyncLock]):
 
     async def get_many(self, keys: Iterable[AnyKey], *, r: Quorum = None) -> dict[AnyKey, bytes]:
         """Return the values of those keys that exist."""
-        keys = tuple(several(keys))
-        with self._observer.scope("get_many", keys) as scope:
-            return await self._drivers.current().run(scope.carry(self._operations.get_and_count(scope.stats, keys, r)))
+        copies = self._operations.find_copies(keys := tuple(several(keys)), r)
+        with self._observer.scope("get_many", keys, is_local=None not in copies.values()) as scope:
+            return await self._drivers.current().run(
+                scope.carry(self._operations.get_and_count(scope.stats, copies, r))
+            )
 
     set = _awaitable(Operations.set)
     add = _awaitable(Operations.add)
@@ -142,7 +145,7 @@ class AsyncClient(BaseClient[Awaited[None], AsyncLock]):
                 yield key
 
     async def close(self) -> None:
-        """Release the fill leases, and close the pooled connections. Closing the event loop does that too."""
+        """Finish the releases of fill leases and locks, and close the pooled connections. Closing the loop does too."""
         await self._drivers.close()
         self._end_background()
 
@@ -153,6 +156,10 @@ class AsyncClient(BaseClient[Awaited[None], AsyncLock]):
     async def __aexit__(self, *_error: object) -> None:
         """Close the client."""
         await self.close()
+
+    def _finish(self, work: Awaited[Result]) -> asyncio.Task[Result]:
+        """Begin work for a lock. It goes on if its caller is cancelled, and `close` waits for it."""
+        return self._drivers.current().finish(work)
 
     async def _get_or_set(self, key: Key, make: Callable[[], object], policy: Policy, stats: Stats) -> Any:
         with self._observer.scope_of_fill(key, policy.function_name, stats) as scope:

@@ -94,9 +94,9 @@ class Client(BaseClient[None, Lock]):
 
     def get_many(self, keys: Iterable[AnyKey], *, r: Quorum = None) -> dict[AnyKey, bytes]:
         """Return the values of those keys that exist."""
-        keys = tuple(several(keys))
-        with self._observer.scope("get_many", keys) as scope:
-            return self._run(scope.carry(self._operations.get_and_count(scope.stats, keys, r)))
+        copies = self._operations.find_copies(keys := tuple(several(keys)), r)
+        with self._observer.scope("get_many", keys, is_local=None not in copies.values()) as scope:
+            return self._run(scope.carry(self._operations.get_and_count(scope.stats, copies, r)))
 
     set = _blocking(Operations.set)
     add = _blocking(Operations.add)

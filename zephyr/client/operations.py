@@ -20,7 +20,7 @@ from urllib.parse import quote, unquote_to_bytes, urlencode
 from zephyr.client._near.process import writing
 from zephyr.client._routing import Router
 from zephyr.client.credentials import Authorities, bearer, renewed, tls_context
-from zephyr.client.errors import ClientError, ConditionFailedError, OutcomeUnknownError
+from zephyr.client.errors import ClientError, ConditionFailedError, OutcomeUnknownError, UnavailableError
 from zephyr.client.failover import Attempts, Steps
 from zephyr.client.messages import MARKER_TYPE, TEXT_TYPE, Entry, KeyRead, Miss, Request, Response, Stats, is_miss
 from zephyr.client.urls import DEFAULT_URL, REDIRECTS, Url, parse_urls
@@ -29,6 +29,7 @@ from zephyr.text.readers import unquoted
 
 if TYPE_CHECKING:
     from zephyr.client._near.cache import NearCache
+    from zephyr.client._near.copies import Copy
 
 TIMEOUT_S = 5.0
 RETRIES = 3
@@ -247,10 +248,14 @@ class Operations:
                     return checked(response).status != 200 or bool(response.json()["existed"])
                 self._report.note_refusal()
             yield from self.delete(key, if_match="*")
-        except (ConditionFailedError, OutcomeUnknownError) as error:
-            # A plain deletion is retried at other nodes, and also removes a value that only some replica still has.
-            yield from self.delete(key)
-            return isinstance(error, OutcomeUnknownError)
+        except ConditionFailedError:
+            yield from self.delete(key)  # This also removes a value that only some replica still has.
+            return False
+        except OutcomeUnknownError as unknown:
+            try:
+                yield from self.delete(key)  # A plain deletion is retried at other nodes.
+            except UnavailableError as error:  # It would claim that nothing was changed.
+                raise unknown from error
         return True
 
     def incr(
@@ -349,16 +354,21 @@ class Operations:
 
     def get_many(self, keys: Iterable[AnyKey], *, r: Quorum = None) -> Steps[dict[AnyKey, bytes]]:
         """Return the values of those keys that exist."""
-        return self.get_and_count(Stats(), keys, r)
+        return (yield from self.get_and_count(Stats(), self.find_copies(keys, r), r))
 
-    def get_and_count(self, stats: Stats, keys: Iterable[AnyKey], r: Quorum) -> Steps[dict[AnyKey, bytes]]:
-        """Like `get_many`. Each key counts once: as a hit, a near hit or a miss."""
+    def find_copies(self, keys: Iterable[AnyKey], r: Quorum) -> dict[AnyKey, Copy | None]:
+        """Return what the near cache has for each key."""
         near = self.near if r is None else None
-        copies = {key: near.find_key(key) if near else None for key in several(keys)}
+        return {key: near.find_key(key) if near else None for key in several(keys)}
+
+    def get_and_count(
+        self, stats: Stats, copies: Mapping[AnyKey, Copy | None], r: Quorum
+    ) -> Steps[dict[AnyKey, bytes]]:
+        """Read the keys that have no copy, and return all values. Each key counts as a hit, a near hit or a miss."""
         unknown = [key for key, copy in copies.items() if copy is None]
         read = (yield from self._read_many(unknown, r)) if unknown else {}
         values = ((key, read.get(key) if copy is None else copy.body) for key, copy in copies.items())
-        found = {key: value for key, value in values if value is not None} if near else read
+        found = {key: value for key, value in values if value is not None} if len(unknown) < len(copies) else read
         hits, near_hits, misses = len(read), len(found) - len(read), len(copies) - len(found)
         stats.hits += hits
         stats.near_hits += near_hits

@@ -2,6 +2,9 @@
 
 They follow the stable semantic conventions for database clients. A span never gets the text of an exception, because
 that can quote a key or a value.
+
+Only what asks the cluster gets a database span. A near hit gets an internal span, and so does a call of a cached
+function, whose requests are its children.
 """
 
 from __future__ import annotations
@@ -9,11 +12,12 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Iterator
 
+from zephyr.client._hooks import HOOKED, Details
 from zephyr.client.errors import ConditionFailedError
 from zephyr.client.messages import Call
 
 try:
-    from opentelemetry import trace
+    from opentelemetry import context, trace
     from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 except ModuleNotFoundError as missing:
     raise ModuleNotFoundError(
@@ -41,37 +45,58 @@ class Tracing:
     @contextlib.contextmanager
     def __call__(self, call: Call) -> Iterator[None]:
         """Return the block of an operation's span."""
-        name = f"{call.operation} {call.function}" if call.function else call.operation
-        known = {
-            "db.system.name": "zephyrcache",
-            "db.operation.name": call.operation,
-            "db.namespace": str(call.database),
-        }
+        details = HOOKED.get() or Details()
+        details.tracer = self
+        is_request = not (details.is_fill or details.is_local)
         with self._tracer.start_as_current_span(
-            name, kind=trace.SpanKind.CLIENT, attributes=known, record_exception=False, set_status_on_exception=False
+            f"{call.operation} {call.function}" if call.function else call.operation,
+            kind=trace.SpanKind.CLIENT if is_request else trace.SpanKind.INTERNAL,
+            attributes=_known_before(call) if is_request else None,
+            record_exception=False,
+            set_status_on_exception=False,
         ) as span:
-            _PROPAGATOR.inject(call.headers)
+            if is_request:
+                _PROPAGATOR.inject(call.headers)
             yield
             if span.is_recording():
-                self._describe(span, call)
+                if is_request:
+                    _describe_request(span, call)
+                self._describe(span, call, details)
 
-    def _describe(self, span: trace.Span, call: Call) -> None:
-        if call.server is not None:
-            span.set_attributes({"server.address": call.server[0], "server.port": call.server[1]})
-        if call.status is not None:
-            span.set_attribute("db.response.status_code", str(call.status))
-        if len(call.keys) > 1:
-            span.set_attribute("db.operation.batch.size", len(call.keys))
+    @contextlib.contextmanager
+    def muted(self) -> Iterator[None]:
+        """Return a block without the spans of HTTP libraries, whose URLs would name keys, and whose 404 is an error."""
+        token = context.attach(context.set_value(context._SUPPRESS_INSTRUMENTATION_KEY, value=True))  # noqa: SLF001
+        try:
+            yield
+        finally:
+            context.detach(token)
+
+    def _describe(self, span: trace.Span, call: Call, details: Details) -> None:
         if (stats := call.stats).hits or stats.misses:
             span.set_attributes(
                 {"zephyr.hits": stats.hits, "zephyr.misses": stats.misses, "zephyr.near_hits": stats.near_hits}
             )
         # A condition that is not met is an answer, as a miss is. A cancellation is no `Exception`.
-        if isinstance(call.error, Exception) and not isinstance(call.error, ConditionFailedError):
+        is_answer = details.is_handled or isinstance(call.error, ConditionFailedError)
+        if isinstance(call.error, Exception) and not is_answer:
             span.set_attribute("error.type", type(call.error).__qualname__)
             span.set_status(trace.StatusCode.ERROR)
         if self._has_keys and call.keys:
             span.set_attribute("zephyr.keys", [_text(key) for key in call.keys[:KEYS_MAX]])
+
+
+def _known_before(call: Call) -> dict[str, str]:
+    return {"db.system.name": "zephyrcache", "db.operation.name": call.operation, "db.namespace": str(call.database)}
+
+
+def _describe_request(span: trace.Span, call: Call) -> None:
+    if call.server is not None:
+        span.set_attributes({"server.address": call.server[0], "server.port": call.server[1]})
+    if call.status is not None:
+        span.set_attribute("db.response.status_code", str(call.status))
+    if len(call.keys) > 1:
+        span.set_attribute("db.operation.batch.size", len(call.keys))
 
 
 def _text(key: object) -> str:

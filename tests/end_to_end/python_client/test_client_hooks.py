@@ -6,11 +6,14 @@ import dataclasses
 import gc
 import inspect
 import logging
+import random
 import signal
 import sys
 
+import aiohttp
 import pytest
 from django.core.exceptions import ImproperlyConfigured
+from opentelemetry import context
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
@@ -71,6 +74,12 @@ class Traces:
 @pytest.fixture
 def traces():
     return Traces()
+
+
+def errors_of(spans):
+    failed = [span for span in spans if span.status.status_code == StatusCode.ERROR]
+    assert failed == [span for span in spans if "error.type" in span.attributes]
+    return [(span.name.split()[0], span.kind, span.attributes["error.type"]) for span in failed]
 
 
 async def done(result):
@@ -290,8 +299,10 @@ async def test_spans_hold_no_key_and_no_value_even_after_errors(connect, traces)
     with pytest.raises(LookupError, match=PRIVATE):
         await done(cached(client, fail)(PRIVATE))
     spans = traces.take()
-    assert [span.attributes.get("error.type") for span in spans] == [None, None, "RejectedError", "LookupError"]
-    assert [span.status.status_code for span in spans[2:]] == [StatusCode.ERROR] * 2
+    assert errors_of(spans) == [
+        ("incr", SpanKind.CLIENT, "RejectedError"),
+        ("cached", SpanKind.INTERNAL, "LookupError"),
+    ]
     assert not [span.name for span in spans if PRIVATE in span.to_json()]
 
 
@@ -306,8 +317,74 @@ async def test_spans_name_keys_on_request_but_still_no_values(connect, traces):
 async def test_an_outage_marks_the_span_of_a_function_that_has_worked_around_it(connect, traces):
     with refusing_url() as nobody:
         assert await done(cached(connect(nobody, hook=traces.hook), str)(1)) == "1"
-    [span] = traces.take()
-    assert (span.name.split()[0], span.attributes["error.type"]) == ("cached", UnreachableError.__name__)
+    name = UnreachableError.__name__
+    assert errors_of(traces.take()) == [("get", SpanKind.CLIENT, name), ("cached", SpanKind.INTERNAL, name)]
+
+
+async def test_only_requests_get_database_spans_and_a_hook_is_still_called_once(connect, traces):
+    @contextlib.contextmanager
+    def both(call):
+        with traces.hook(call), calls(call):
+            yield
+
+    def compute(argument):
+        with traces.span("body"):
+            return argument
+
+    client, calls = connect(hook=both, near=["a"]), Recorder()
+    function = cached(client, compute, near="f:")
+    await done(function(1))
+    *children, parent = traces.take()
+    assert [(span.name, span.kind, span.attributes.get("db.response.status_code")) for span in children] == [
+        ("get", SpanKind.CLIENT, "404"),
+        ("set", SpanKind.CLIENT, "201"),
+        ("body", SpanKind.INTERNAL, None),
+        ("set", SpanKind.CLIENT, "204"),
+    ]
+    assert {span.parent.span_id for span in children} == {parent.context.span_id}
+    assert (parent.kind, [call.operation for call in calls]) == (SpanKind.INTERNAL, ["cached"])
+    await done(client.set("a", "1"))
+    reads = [lambda: function(1), lambda: client.get("a"), lambda: client.get_many(["a"])]
+    for read in (*reads, lambda: client.get_or_set("a", bytes)):
+        await until_near(client, read)
+        near = traces.take()[-1]
+        assert (near.kind, sorted(near.attributes)) == (parent.kind, sorted(parent.attributes))
+        assert (near.attributes["zephyr.near_hits"], "db.system.name" in near.attributes) == (1, False)
+
+
+@pytest.mark.parametrize("has_session", [False, True])
+async def test_instrumentation_is_suppressed_for_the_clients_requests_but_not_for_a_functions_body(
+    lone_node, cache, traces, has_session, monkeypatch
+):
+    async def fetch():
+        async with aiohttp.ClientSession() as own, own.get(f"http://{lone_node.http}/readyz"):
+            return b"1"
+
+    def instrumented(session, method, url, **options):
+        if not context.get_value(context._SUPPRESS_INSTRUMENTATION_KEY):
+            seen.append(str(url).rpartition("/")[2])
+        return request(session, method, url, **options)
+
+    seen, request = [], aiohttp.ClientSession._request
+    monkeypatch.setattr(aiohttp.ClientSession, "_request", instrumented)
+    async with (
+        aiohttp.ClientSession() if has_session else contextlib.nullcontext() as session,
+        AsyncClient(lone_node.http, session=session, hook=traces.hook, timeout=WAIT_MAX_S) as client,
+    ):
+        await client.get("a")
+        await client.get_or_set("a", fetch)
+        with pytest.raises(ZeroDivisionError):  # Its lease is released in the background.
+            await client.get_or_set("b", lambda: 1 / 0)
+    assert seen == ["readyz"]
+
+
+async def test_the_reads_of_a_lock_do_not_count(connect):
+    client = connect()
+    lock = client.lock("lock", 60)
+    assert [await done(lock.acquire()), await done(client.lock("lock").acquire(blocking=False))] == [True, False]
+    for call in (lock.locked, lock.owned, lock.reacquire, lock.release, lock.locked):
+        await done(call())
+    assert client.stats() == Stats()
 
 
 async def test_concurrent_tasks_keep_their_own_parents_and_a_cancelled_one_ends_its_span(lone_node, traces):
@@ -356,13 +433,13 @@ async def test_the_spans_of_nodes_are_children_of_the_clients_even_when_a_read_i
             first.process.send_signal(signal.SIGCONT)
         for node in cluster.nodes:
             node.terminate()  # A node sends its remaining traces before it ends.
-    written, filled, read = traces.take()
+    written, *filled, _, read = traces.take()
 
     def below(span):
         parent = span.context.span_id.to_bytes(8)
         return sorted(child.name for child in exported if child.parent_span_id == parent)
 
-    assert (below(written), below(filled)) == (["put"], ["get", "put", "put"])
+    assert list(map(below, [written, *filled])) == [["put"], ["get"], ["put"], ["put"]]
     assert set(below(read)) == {"get"}
     assert f"127.0.0.1:{read.attributes['server.port']}" in [node.http for node in others]
     assert read.end_time - read.start_time < WAIT_MAX_S * 1e9, "it was hedged, and not retried after its timeout"
@@ -385,6 +462,24 @@ async def test_djangos_async_methods_keep_their_parent_in_the_thread_and_on_the_
     assert [span.name for span in (*spans[:3], spans[-1])] == ["set", "incr", "get", "delete"]
     near = [span.name for span in spans if span.attributes.get("zephyr.near_hits")]
     assert (near, backend.stats().near_hits) == (["get", "get_many", "get", "get"], 4)
+
+
+def test_a_value_that_fits_once_it_is_compressed_leaves_no_error(lone_node, cache, traces):
+    backend = ZephyrCache(lone_node.http, {"OPTIONS": {"hook": traces.hook, "timeout": WAIT_MAX_S}})
+    page = "<li>A product</li>" * 70_000
+    assert [backend.set("a", page), backend.add("b", page), backend.set_many({"c": page})] == [True, True, []]
+    assert errors_of(traces.take()) == []
+    with pytest.raises(RejectedError):
+        backend.set("a", random.Random(1).randbytes(1 << 20))
+    assert errors_of(traces.take()) == [("set", SpanKind.CLIENT, "RejectedError")]
+
+
+def test_the_backend_counts_no_read_that_a_write_depends_on(lone_node, cache):
+    backend = ZephyrCache(lone_node.http, {"OPTIONS": {"hook": Recorder(), "timeout": WAIT_MAX_S}})
+    assert [backend.get_or_set("k", "v"), backend.add("k", 1, 0), backend.incr_version("k")] == ["v", False, 2]
+    with pytest.raises(TypeError):
+        backend.incr("k", version=2)
+    assert backend.stats() == Stats(misses=1)
 
 
 @pytest.mark.nightly

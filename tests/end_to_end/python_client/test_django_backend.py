@@ -30,6 +30,7 @@ from zephyr.client import (
     UnreachableError,
 )
 from zephyr.client.django import ZephyrCache
+from zephyr.client.django import _errors as django_errors
 from zephyr.client.django import _settings as django_settings
 from zephyr.client.django._keys import Pattern
 from zephyr.client.operations import Operations
@@ -145,7 +146,43 @@ async def test_async_forms_keep_a_timeout_and_send_many_keys_in_one_request(back
 
 
 def test_the_first_of_two_callers_of_get_or_set_wins(backend):
-    assert backend.get_or_set("k", lambda: backend.set("k", "first") or "second") == "first"
+    assert backend.get_or_set("k", lambda: backend.set("k", "first") and "second") == "first"
+
+
+@pytest.mark.parametrize("timeout", [None, 1000])
+def test_a_value_keeps_its_time_when_it_moves_to_another_version(timeout, alias):
+    backend = alias(TIMEOUT=5000)
+    backend.set("k", 1, timeout)
+    assert backend.ttl("k", backend.incr_version("k")) == (timeout and pytest.approx(timeout, abs=WAIT_MAX_S))
+
+
+@pytest.mark.parametrize("value", ["new", LARGE_PAGE], ids=["small", "compressed"])
+def test_set_tells_whether_it_has_stored_and_takes_conditions(value, backend):
+    assert [backend.set("k", value, xx=True), backend.get("k")] == [False, None]
+    assert [backend.set("k", "old", nx=True), backend.set("k", value, nx=True), backend.get("k")] == [
+        True,
+        False,
+        "old",
+    ]
+    assert [backend.set("k", value, 1000, xx=True), backend.get("k"), backend.ttl("k") > 900] == [True, value, True]
+    assert [backend.set("k", 1, 0, nx=True), backend.set("k", 1, 0, xx=True), backend.get("k")] == [False, True, None]
+    assert [backend.set("k", value), backend.set("k", value, 0)] == [True, False]
+    with pytest.raises(ValueError, match="either nx or xx"):
+        backend.set("k", value, nx=True, xx=True)
+
+
+@pytest.mark.parametrize("condition", ["nx", "xx"])
+def test_a_conditional_set_that_is_refused_raises_and_deletes_nothing(condition, alias):
+    backend = alias(ignore_exceptions=True)
+    backend.set("k", "old")
+    with pytest.raises(RejectedError):
+        backend.set("k", TOO_LARGE, **{condition: True})
+    assert backend.get("k") == "old"
+
+
+def test_a_counter_is_created_without_the_check_of_its_key(backend):
+    assert [backend.incr("n", 5, ignore_key_check=True) for _ in range(2)] == [5, 10]
+    assert backend.ttl("n") is None
 
 
 def test_a_value_moves_between_versions(backend):
@@ -398,7 +435,7 @@ IGNORED = [
     ("get", ["k", "default"], "default"),
     ("get_or_set", ["k", "computed"], "computed"),
     ("get_many", [["k"]], {}),
-    ("set", ["k", 1], None),
+    ("set", ["k", 1], False),
     ("set_many", [{"k": 1}], ["k"]),
     ("delete_many", [["k"]], None),
     ("expire", ["k", 5], False),
@@ -429,6 +466,14 @@ def test_an_ignored_value_that_is_too_large_is_a_miss_with_one_warning(alias, ca
     with pytest.raises(RejectedError):
         backend.add("k", TOO_LARGE)
     assert [record.getMessage()[:20] for record in caplog.records] == ["a value is too large"]
+
+
+def test_an_outage_needs_no_redis_py(monkeypatch):
+    monkeypatch.setitem(sys.modules, "redis.exceptions", None)
+    monkeypatch.setattr(django_errors, "also_of_redis", django_errors.also_of_redis.__wrapped__)
+    with refusing_url() as url, pytest.raises(UnreachableError) as raised:
+        ZephyrCache(url, {}).get("k")
+    assert raised.type is UnreachableError
 
 
 def test_a_wrong_token_is_not_ignored(alias, monkeypatch):

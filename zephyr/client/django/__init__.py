@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import logging
 import operator
-from collections.abc import Callable, Container, Coroutine, Iterable, Iterator, Mapping
+from collections.abc import Callable, Container, Coroutine, Iterable, Iterator, Mapping, Sequence
 from datetime import timedelta
 from functools import partial
 from itertools import islice
@@ -23,13 +23,16 @@ from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache, default_
 from django.core.exceptions import ImproperlyConfigured, SynchronousOnlyOperation
 from django.utils.module_loading import import_string
 
+from zephyr.client._hooks import handling, internal_reads
 from zephyr.client._near.process import Computation
 from zephyr.client._policy import DURATION_MAX_S, DURATION_MIN_S
+from zephyr.client._roll_call import one_wait
+from zephyr.client.django._errors import OUTAGES, as_connection_error
 from zephyr.client.django._keys import PREFIX_BYTES_MAX, Pattern, is_shortened, prefix_of, stored_name, to_bytes
 from zephyr.client.django._settings import shared_client
 from zephyr.client.django._tolerance import Tolerance
 from zephyr.client.django._values import COUNTERS, TOO_LARGE, compressing, decoded, encoded, fits
-from zephyr.client.errors import ConditionFailedError, OutcomeUnknownError, RejectedError, UnavailableError
+from zephyr.client.errors import ConditionFailedError, RejectedError
 from zephyr.client.failover import Result
 from zephyr.client.locks import SLEEP_S, Lock
 from zephyr.client.messages import Stats
@@ -40,6 +43,7 @@ __all__ = ["ZephyrCache"]
 NOT_A_COUNTER = 409
 OLDER_CLUSTER = 400
 """How a cluster before 0.9 refuses to flush a prefix outside database 0."""
+FLUSH_REFUSALS = (OLDER_CLUSTER, 429, 503)
 COLLECTIONS: tuple[type, ...] = (list, tuple, set, frozenset, dict, type({}.keys()))
 """What can be read on the event loop, and twice, unlike a queryset or a generator."""
 _MISSING = object()
@@ -98,9 +102,12 @@ class ZephyrCache(BaseCache):  # type: ignore[misc]  # Django has no types
         """Return the values of those keys that exist."""
         stored = {key: self._stored_key(key, version) for key in keys}
         names = [name for name in stored.values() if not self._bypasses(name)]
+        if self._tolerance is not None and len(names) < len(stored):
+            bypassed = [*set(stored.values()).difference(names)]
+            self._tolerance.count_misses("get_many", bypassed, is_reported=bool(names))
         if not names:
             return {}
-        found: dict[bytes, bytes] = self._read(names[0], lambda: self._client.get_many(names), {})
+        found: dict[bytes, bytes] = self._read("get_many", names, lambda: self._client.get_many(names), {})
         return {key: decoded(found[name]) for key, name in stored.items() if name in found}
 
     def has_key(self, key: str, version: Any = None) -> bool:
@@ -108,9 +115,12 @@ class ZephyrCache(BaseCache):  # type: ignore[misc]  # Django has no types
         return self._body(self._stored_key(key, version)) is not None
 
     def _body(self, name: bytes) -> bytes | None:
-        if self._tolerance is None:  # A near hit is so quick that `_read` would show.
+        if self._tolerance is not None:
+            return self._tolerance.read("get", (name,), partial(self._client.get, name), None)
+        try:  # A near hit is so quick that `_read` would show.
             return self._client.get(name)
-        return self._tolerance.read(name, partial(self._client.get, name), None)
+        except OUTAGES as error:
+            raise as_connection_error(error) from error.__cause__
 
     def get_or_set(self, key: str, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: Any = None) -> Any:
         """Return a value. On a miss, add `default` or what it returns. Of several callers, the first wins."""
@@ -122,7 +132,8 @@ class ZephyrCache(BaseCache):  # type: ignore[misc]  # Django has no types
 
     def _add_and_get(self, key: str, value: Any, timeout: Any, version: Any) -> Any:
         """Within a `Computation`, `get` takes no copy. Adding may be skipped, since it replaces no old value."""
-        if self._bypasses(self._stored_key(key, version)):
+        if self._tolerance is not None and self._tolerance.bypasses(self._stored_key(key, version)):
+            self._tolerance.count_errors()
             return value
         try:
             self._attempt(partial(self.add, key, value, timeout=timeout, version=version), None)
@@ -130,25 +141,46 @@ class ZephyrCache(BaseCache):  # type: ignore[misc]  # Django has no types
             if error.status not in TOO_LARGE:
                 raise
             log.warning("the result for %.200r is not cached: %r", key, str(error))
-        return self.get(key, value, version=version)
+        with internal_reads():
+            return self.get(key, value, version=version)
 
-    def _get_exactly(self, key: str, default: Any, version: Any) -> Any:
-        entry = self._client.get_entry(self._stored_key(key, version))
-        return default if entry is None else decoded(entry.value)
+    def _read_exactly(self, name: bytes) -> bytes | None:
+        """Read what a write depends on."""
+        with internal_reads():
+            entry = self._insist(partial(self._client.get_entry, name))
+        return None if entry is None else entry.value
 
     # --- writing ------------------------------------------------------------------------------------
 
-    def set(self, key: str, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: Any = None) -> None:
-        """Store a value. If it is too large even when compressed, delete the old one and raise RejectedError."""
+    def set(  # noqa: PLR0917
+        self,
+        key: str,
+        value: Any,
+        timeout: Any = DEFAULT_TIMEOUT,
+        version: Any = None,
+        client: object = None,  # noqa: ARG002
+        nx: bool = False,  # noqa: FBT001, FBT002  # as in django-redis
+        xx: bool = False,  # noqa: FBT001, FBT002
+    ) -> bool:
+        """Store a value, with `nx` only if the key is missing, and with `xx` only if it exists. Return whether it did.
+
+        A value that is too large even when compressed raises RejectedError. A plain `set` then deletes the old one.
+        """
+        if nx and xx:
+            raise ValueError("give either nx or xx: no key is both missing and present")
+        if nx:
+            return self._add(key, value, timeout, version)
         name, data, ttl = self._stored_key(key, version), encoded(value), self.get_backend_timeout(timeout)
-        self._attempt(partial(self._put, name, data, ttl), None)
+        if xx:
+            return self._insist(partial(self._replace, name, data, ttl))
+        return self._attempt(partial(self._put, name, data, ttl), substitute=False)
 
     def set_many(self, data: Mapping[str, Any], timeout: Any = DEFAULT_TIMEOUT, version: Any = None) -> list[str]:
         """Store several values. Return the keys of those that are too large, whose old values are deleted."""
         stored = {key: self._stored_key(key, version) for key in data}
         values = {stored[key]: encoded(value) for key, value in data.items()}
         ttl = self.get_backend_timeout(timeout)
-        refused: Container[bytes] = self._attempt(lambda: self._put_many(values, ttl), values)
+        refused: Container[bytes] = self._attempt(lambda: self._put_many(values, ttl), values, len(values))
         return [key for key, name in stored.items() if name in refused]
 
     def _put_many(self, values: Mapping[bytes, bytes], ttl: float | None) -> Container[bytes]:
@@ -156,14 +188,24 @@ class ZephyrCache(BaseCache):  # type: ignore[misc]  # Django has no types
         if ttl == 0:
             self._client.delete_many(values)
             return ()
-        if fits(partial(self._client.set_many, values, ttl=ttl)):
-            return ()
+        with handling(lambda error: error.status in TOO_LARGE):
+            if fits(partial(self._client.set_many, values, ttl=ttl)):
+                return ()
         return {name for name, data in values.items() if not fits(partial(self._put, name, data, ttl))}
 
-    def _put(self, name: bytes, data: bytes, ttl: float | None) -> None:
+    def _replace(self, name: bytes, data: bytes, ttl: float | None) -> bool:
+        if ttl == 0:
+            return self._remove(name)
+        try:
+            compressing(partial(self._client.set, name, ttl=ttl, if_match="*"), data)
+        except ConditionFailedError:
+            return False
+        return True
+
+    def _put(self, name: bytes, data: bytes, ttl: float | None) -> bool:
         if ttl == 0:
             self._client.delete(name)
-            return
+            return False
         try:
             compressing(partial(self._client.set, name, ttl=ttl), data)
         except RejectedError as error:
@@ -172,13 +214,18 @@ class ZephyrCache(BaseCache):  # type: ignore[misc]  # Django has no types
             self._client.delete(name)
             advice = "; with the option ignore_exceptions, such a value is a miss" if self._tolerance is None else ""
             raise RejectedError(f"{error}, even when compressed{advice}", error.status) from None
+        return True
 
     def add(self, key: str, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: Any = None) -> bool:
         """Store a value unless the key exists. Return whether it was stored. Only one of several callers can win."""
+        return self._add(key, value, timeout, version)
+
+    def _add(self, key: str, value: Any, timeout: Any, version: Any) -> bool:
+        """A subclass may have changed the key or the value in `set`, and would do so again in `add`."""
         name, data = self._stored_key(key, version), encoded(value)
         if (ttl := self.get_backend_timeout(timeout)) == 0:
-            return self._client.get_entry(name) is None
-        return compressing(partial(self._client.add, name, ttl=ttl), data) is not None
+            return self._read_exactly(name) is None
+        return self._insist(partial(compressing, partial(self._client.add, name, ttl=ttl), data)) is not None
 
     def touch(self, key: str, timeout: Any = DEFAULT_TIMEOUT, version: Any = None) -> bool:
         """Give a value a new timeout. Return whether the key exists."""
@@ -186,30 +233,42 @@ class ZephyrCache(BaseCache):  # type: ignore[misc]  # Django has no types
         change = partial(self._remove, name) if ttl == 0 else partial(self._client.expire, name, ttl)
         return self._attempt(change, substitute=False)
 
-    def incr(self, key: str, delta: int = 1, version: Any = None) -> int:
-        """Add to an integer atomically, and keep its timeout. Raises ValueError only if the key is missing."""
+    def incr(
+        self,
+        key: str,
+        delta: int = 1,
+        version: Any = None,
+        client: object = None,  # noqa: ARG002
+        ignore_key_check: bool = False,  # noqa: FBT001, FBT002  # as in django-redis
+    ) -> int:
+        """Add to an integer atomically, and keep its timeout. Raises ValueError only if the key is missing.
+
+        With `ignore_key_check`, a missing key begins at 0, and does not expire.
+        """
         name, step = self._stored_key(key, version), operator.index(delta)
         if step not in COUNTERS:
             raise OverflowError("the step of a counter is an integer of 64 bits")
         try:
-            return self._client.incr(name, step, if_match="*")
+            return self._insist(partial(self._client.incr, name, step, if_match=None if ignore_key_check else "*"))
         except ConditionFailedError:
             raise ValueError(f"Key '{key}' not found") from None
         except RejectedError as error:
             if error.status != NOT_A_COUNTER:
                 raise
-        if type(self._get_exactly(key, None, version)) is int:
+        if (data := self._read_exactly(name)) is not None and type(decoded(data)) is int:
             raise OverflowError(f"the counter {key!r} and its sum must be integers of 64 bits")
         raise TypeError(f"the value of {key!r} is not an int")
 
     def incr_version(self, key: str, delta: int = 1, version: Any = None) -> int:
-        """Move a value to another version, with the default timeout. Raises ValueError if the key is missing."""
+        """Move a value to another version, with the time that it has left. Raises ValueError if the key is missing."""
         old: int = self.version if version is None else version
-        if (value := self._get_exactly(key, _MISSING, old)) is _MISSING:
+        name, new_name = self._stored_key(key, old), self._stored_key(key, old + delta)
+        data = self._read_exactly(name)
+        if data is None or (left_ms := self._insist(partial(self._left_ms, name))) == 0:
             raise ValueError(f"Key '{key}' not found")
-        self.set(key, value, version=old + delta)
-        if delta:
-            self.delete(key, version=old)
+        if new_name != name:
+            self._insist(partial(self._put, new_name, data, None if left_ms is None else left_ms / 1000))
+            self._insist(partial(self._client.delete, name))
         return old + delta
 
     # --- removing -----------------------------------------------------------------------------------
@@ -219,11 +278,14 @@ class ZephyrCache(BaseCache):  # type: ignore[misc]  # Django has no types
         return self._attempt(partial(self._remove, self._stored_key(key, version)), substitute=False)
 
     def _remove(self, name: bytes) -> bool:
-        return self._client._remove(name)  # noqa: SLF001
+        with one_wait():
+            return self._client._remove(name)  # noqa: SLF001
 
     def delete_many(self, keys: Iterable[str], version: Any = None) -> None:
         """Delete several keys."""
-        self._attempt(partial(self._client.delete_many, [self._stored_key(key, version) for key in keys]), None)
+        names = [self._stored_key(key, version) for key in keys]
+        if names:
+            self._attempt(partial(self._client.delete_many, names), None, len(names))
 
     def clear(self) -> None:
         """Remove the keys under this `KEY_PREFIX`, in all versions, except for those of other aliases within it."""
@@ -236,8 +298,9 @@ class ZephyrCache(BaseCache):  # type: ignore[misc]  # Django has no types
     def _try_flush(self) -> bool:
         """Return whether the cluster has confirmed a flush. That needs etcd, and the number of prefixes is limited."""
         try:
-            self._client.flush(self._prefix)
-        except (UnavailableError, OutcomeUnknownError):
+            with handling(lambda error: error.status in FLUSH_REFUSALS):
+                self._client.flush(self._prefix)
+        except OUTAGES:
             return False
         except RejectedError as error:
             if error.status != OLDER_CLUSTER:
@@ -273,7 +336,7 @@ class ZephyrCache(BaseCache):  # type: ignore[misc]  # Django has no types
     def pttl(self, key: str, version: Any = None, client: object = None) -> int | None:  # noqa: ARG002
         """Like `ttl`, in milliseconds."""
         name = self._stored_key(key, version)
-        return self._read(name, partial(self._left_ms, name), cast("int | None", 0))
+        return self._read("", (name,), partial(self._left_ms, name), cast("int | None", 0))
 
     def _left_ms(self, name: bytes) -> int | None:
         return self._client._left_ms(name)  # noqa: SLF001
@@ -302,7 +365,7 @@ class ZephyrCache(BaseCache):  # type: ignore[misc]  # Django has no types
         reverse = import_string(self._reverse_key) if isinstance(self._reverse_key, str) else self._reverse_key
         pattern = self._pattern(search, version)
         names = self._matching(pattern)
-        while name := self._attempt(partial(next, names, b""), b""):
+        while name := self._attempt(partial(next, names, b""), b"", writes=0):
             if not is_shortened(name):
                 yield pattern.key_of(name, reverse)
 
@@ -349,7 +412,9 @@ class ZephyrCache(BaseCache):  # type: ignore[misc]  # Django has no types
         from zephyr.client.django._lock import DjangoLock  # noqa: PLC0415  # it imports redis-py
 
         waiting: dict[str, Any] = {"sleep": sleep, "blocking": blocking, "blocking_timeout": blocking_timeout}
-        return DjangoLock(self._client, self._stored_key(key, version), timeout, thread_local=thread_local, **waiting)
+        return DjangoLock(
+            self._insist, self._client, self._stored_key(key, version), timeout, thread_local=thread_local, **waiting
+        )
 
     # --- async forms: those of Django would send a request for each key, or read and then write -----
 
@@ -416,11 +481,20 @@ class ZephyrCache(BaseCache):  # type: ignore[misc]  # Django has no types
     def _bypasses(self, name: bytes) -> bool:
         return self._tolerance is not None and self._tolerance.bypasses(name)
 
-    def _read(self, name: bytes, call: Callable[[], Result], substitute: Result) -> Result:
-        return call() if self._tolerance is None else self._tolerance.read(name, call, substitute)
+    def _read(self, operation: str, names: Sequence[bytes], call: Callable[[], Result], substitute: Result) -> Result:
+        if self._tolerance is None:
+            return self._insist(call)
+        return self._tolerance.read(operation, names, call, substitute)
 
-    def _attempt(self, call: Callable[[], Result], substitute: Result) -> Result:
-        return call() if self._tolerance is None else self._tolerance.attempt(call, substitute)
+    def _attempt(self, call: Callable[[], Result], substitute: Result, writes: int = 1) -> Result:
+        return self._insist(call) if self._tolerance is None else self._tolerance.attempt(call, substitute, writes)
+
+    def _insist(self, call: Callable[[], Result]) -> Result:
+        """Make a call whose failure is never ignored."""
+        try:
+            return call() if self._tolerance is None else self._tolerance.insist(call)
+        except OUTAGES as error:
+            raise as_connection_error(error) from error.__cause__
 
 
 def _computed(default: Any) -> Any:

@@ -12,7 +12,8 @@ import zlib
 from collections.abc import Callable
 from typing import Any
 
-from zephyr.client.errors import RejectedError
+from zephyr.client._hooks import handling
+from zephyr.client.errors import ClientError, RejectedError
 from zephyr.client.failover import Result
 
 COUNTERS = range(-(1 << 63), 1 << 63)
@@ -31,13 +32,20 @@ class _Call:
 
 def compressing(write: Callable[[bytes], Result], data: bytes) -> Result:
     """Write a value. If the cluster refuses it as too large, try once more with a compressed one."""
-    try:
-        return write(data)
-    except RejectedError as error:
+    packed = b""
+
+    def can_shrink(error: ClientError) -> bool:
+        nonlocal packed
         if error.status not in TOO_LARGE:
-            raise
-        packed = encoded(_Call(pickle.loads, _Call(zlib.decompress, zlib.compress(data))))
-        if len(packed) >= len(data):
+            return False
+        packed = packed or encoded(_Call(pickle.loads, _Call(zlib.decompress, zlib.compress(data))))
+        return len(packed) < len(data)
+
+    try:
+        with handling(can_shrink):
+            return write(data)
+    except RejectedError as error:
+        if not can_shrink(error):
             raise
     return write(packed)
 
