@@ -59,7 +59,7 @@ help:
 	@echo "make redis-java-php the same with Lettuce, Jedis and Predis; Laravel, Symfony, NestJS, Redisson and the manual's examples (also needs redis-server, Java 17, Maven, Ruby with redis-rb, and Debian's apt)"
 	@echo "make redis-suites   run the test suites of redis-py, django-redis and limits (needs redis-server, and root for a network namespace)"
 	@echo "make django-suite   run Django's own tests for cache backends on ours"
-	@echo "make django-redis-suite  run django-redis's tests of ttl, keys, locks and the like on our backend"
+	@echo "make django-redis-suite  run django-redis's tests of its backend on ours"
 	@echo "make monitoring   generate docs/metrics.md and the dashboards of deploy/monitoring"
 	@echo "make reference    generate docs/settings.md and the tables of commands and memory"
 	@echo "make names        add new public names to tests/compat/public_names.txt"

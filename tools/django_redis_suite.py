@@ -1,7 +1,7 @@
 """`make django-redis-suite` runs django-redis's own tests on our Django backend, unchanged, against three nodes.
 
-The tests come from the source package of the installed version. `django_redis_plugin.py` selects them, and has a reason
-for each that cannot pass.
+The tests come from the source package of the installed version. `django_redis_plugin.py` has a reason for each that
+cannot pass.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from pathlib import Path
 from tools.redis_nodes import redis_nodes
 from tools.redis_suites import judge, source_of
 
-PASSES_MIN = 16
+PASSES_MIN = 51
 PLUGIN = Path(__file__).with_name("django_redis_plugin.py")
 FILES = ("tests/test_backend.py", "tests/test_cache_options.py")
 
