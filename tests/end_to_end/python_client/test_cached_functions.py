@@ -411,7 +411,7 @@ def test_the_manuals_fill_with_curl_stores_nothing_without_the_fill_lease(cache,
 
 def run_the_recipe_for_groups(cache):
     names = {"cache": cache, "__name__": "shop"}
-    recipe = python_example("docs/web-application.md", "Invalidating a group of keys")
+    recipe = python_example("docs/web-application.md", "Invalidating related keys")
     exec(recipe, names)  # noqa: S102
     return names
 
