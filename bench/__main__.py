@@ -24,6 +24,7 @@ from rich.console import Console
 
 from bench.harness.builds import program_of
 from bench.harness.compare import Comparison
+from bench.harness.layout import fix_layout
 from bench.harness.python_workers import hiredis
 from bench.harness.registry import DOCUMENT, KEYS, MEMBERS, OPTIONS, RATE, RELEASE, NotMeasurableError, Row, selected
 from bench.harness.report import Finding, print_table, update_document, write_json
@@ -157,6 +158,7 @@ def main(
             fetch()
     if not any(row.group in NEEDS_NETWORK for row in rows):
         _leave_network()
+    fix_layout()
     console = Console(width=None if sys.stdout.isatty() else 200)
     try:
         findings = [_measure(row, console) for row in rows]

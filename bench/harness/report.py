@@ -12,6 +12,7 @@ from pathlib import Path
 from rich.console import Console
 from rich.table import Table
 
+from bench.harness.layout import is_layout_fixed
 from bench.harness.registry import DOCUMENT_ROW, Measured, Row, selected
 from zephyr.installation import BUILD
 
@@ -47,7 +48,8 @@ class Finding:
 
 def print_table(findings: list[Finding], console: Console) -> None:
     """Print the table for the user. The command of a row is its name after `make bench ONLY=`."""
-    table = Table(title=f"make bench, {BUILD}", caption="one row: make bench ONLY=<row>; CPU us: ours / baseline's")
+    title = "make bench, {build}, with Python {python} and {layout}".format_map(machine())
+    table = Table(title=title, caption="one row: make bench ONLY=<row>; CPU us: ours / baseline's")
     for name in _COLUMNS[:-1]:
         table.add_column(name, overflow="fold")
     colours = {"met": "green", "missed": "red", "not run": "yellow"}
@@ -68,6 +70,7 @@ def machine() -> dict[str, str]:
         "kernel": platform.release(),
         "build": BUILD,
         "python": platform.python_version(),
+        "layout": "one address layout" if is_layout_fixed() else "random address layouts",
         "time": time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime()),
     }
 
@@ -109,6 +112,6 @@ def update_document(findings: list[Finding], path: Path) -> None:
 
     text = DOCUMENT_ROW.sub(rewrite, path.read_text(encoding="utf-8"))
     if all(row.name in measured for row in selected(["page"])):
-        where = "Measured on {cpu} with Python {python}, {time}.".format_map(machine())
+        where = "Measured on {cpu} with Python {python} and {layout}, {time}.".format_map(machine())
         text = re.sub(r"^Measured on .*", where, text, count=1, flags=re.MULTILINE)
     path.write_text(text, encoding="utf-8")

@@ -2,6 +2,7 @@
 
 import asyncio
 import http.server
+import json
 import re
 import shutil
 import subprocess
@@ -75,6 +76,35 @@ def test_an_earlier_commit_is_compiled_while_the_run_still_has_a_network(monkeyp
     with pytest.raises(SystemExit):
         program.main(arguments, standalone_mode=False)
     assert built == ["against"] * is_built
+
+
+RUN_OF_TWO_SERVERS = """
+import sys
+from bench.__main__ import main
+from bench.harness.registry import ROWS, Goal, Measured, Row
+from bench.harness.servers import BaselineServer
+
+def first_mapping():
+    server = BaselineServer(["cat", "/proc/self/maps"])
+    server.wait_ended(60)
+    return server.log_lines()[0]
+
+ROWS.append(Row("layout", "resp", "", "", "", Goal(), lambda: Measured(1, first_mapping(), first_mapping())))
+main(["--only", "layout", "--no-document", "--json", sys.argv[1]])
+"""
+
+
+@pytest.mark.nightly
+def test_the_servers_of_a_run_have_one_address_layout_and_its_report_says_so(tmp_path):
+    if subprocess.run(["setarch", "-R", "true"], check=False).returncode:
+        pytest.skip("this container forbids a fixed layout")
+    path = tmp_path / "results.json"
+    command = [sys.executable, "-c", RUN_OF_TWO_SERVERS, str(path)]
+    subprocess.run(command, cwd=DOCUMENT.parents[1], check=True, capture_output=True)
+    results = json.loads(path.read_text())
+    [row] = results["rows"]
+    assert row["measured"]["ours"] == row["measured"]["baseline"]
+    assert results["machine"]["layout"] == "one address layout"
 
 
 @pytest.mark.parametrize(("count", "lost", "doubled"), [(0, 1, 0), (1, 0, 0), (3, 0, 0), (4, 0, 1)])
