@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import platform
 import re
+import sys
+import sysconfig
 import time
 from dataclasses import asdict, dataclass
 from pathlib import Path
@@ -17,6 +20,7 @@ from bench.harness.registry import DOCUMENT_ROW, Measured, Row, selected
 from zephyr.installation import BUILD
 
 _COLUMNS = ("row", "what", "ours", "baseline", "value", "goal", "verdict", "CPU us", "command")
+_OPTIMISED = "--enable-optimizations"
 
 
 @dataclass(slots=True)
@@ -58,6 +62,15 @@ def print_table(findings: list[Finding], console: Console) -> None:
     console.print(table)
 
 
+def _python() -> str:
+    """Name the interpreter. Builds of one version differ in speed, and a distribution's does not record its options."""
+    if sys.base_prefix == "/usr":
+        with contextlib.suppress(OSError):
+            return f"{platform.python_version()} of {platform.freedesktop_os_release()['PRETTY_NAME']}"
+    is_optimised = _OPTIMISED in (sysconfig.get_config_var("CONFIG_ARGS") or "")
+    return f"{platform.python_version()} built {'with' if is_optimised else 'without'} {_OPTIMISED}"
+
+
 def machine() -> dict[str, str]:
     """Describe the machine and the time of the run."""
     model = "unknown"
@@ -69,7 +82,7 @@ def machine() -> dict[str, str]:
         "cpu": model,
         "kernel": platform.release(),
         "build": BUILD,
-        "python": platform.python_version(),
+        "python": _python(),
         "layout": "one address layout" if is_layout_fixed() else "random address layouts",
         "time": time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime()),
     }

@@ -3,10 +3,12 @@
 import asyncio
 import http.server
 import json
+import platform
 import re
 import shutil
 import subprocess
 import sys
+import sysconfig
 import threading
 from collections import Counter
 from types import SimpleNamespace
@@ -17,7 +19,7 @@ import bench.__main__ as program  # It also registers the rows.
 from bench.harness.application import Application, Batch
 from bench.harness.load import STANDARD, Http
 from bench.harness.registry import DOCUMENT, RELEASE, SUCCESSORS, Measured, Options, selected
-from bench.harness.report import Finding, update_document
+from bench.harness.report import Finding, machine, update_document
 from bench.soak.results import Usage, leaks
 from zephyr.chaos.redis_codec import receive_frame
 
@@ -43,6 +45,21 @@ def test_a_plain_run_rewrites_each_row_of_the_page_and_says_where_it_ran(tmp_pat
     assert rewritten.count("| new | figures |") == len(names("page"))
     assert rewritten.count("\n") == PAGE.count("\n")
     assert "abacus" not in rewritten
+
+
+@pytest.mark.parametrize(
+    ("prefix", "options", "origin"),
+    [
+        ("/usr", "--enable-shared", "of Debian 12"),
+        ("/usr/local", "'--enable-optimizations' '--with-lto'", "built with --enable-optimizations"),
+        ("/opt/pyenv", "--enable-shared", "built without --enable-optimizations"),
+    ],
+)
+def test_the_report_tells_pythons_of_one_version_apart(monkeypatch, prefix, options, origin):
+    monkeypatch.setattr(sys, "base_prefix", prefix)
+    monkeypatch.setattr(sysconfig, "get_config_var", {"CONFIG_ARGS": options}.get)
+    monkeypatch.setattr(platform, "freedesktop_os_release", lambda: {"PRETTY_NAME": "Debian 12"})
+    assert machine()["python"] == f"{platform.python_version()} {origin}"
 
 
 def test_a_partial_run_rewrites_only_the_rows_that_it_measured(tmp_path):
