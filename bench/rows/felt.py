@@ -1,4 +1,7 @@
-"""What an application feels when one of five servers fails, beside a Redis Cluster with five primaries."""
+"""What an application feels when one of five servers fails, beside a Redis Cluster with five primaries.
+
+In `felt-full`, an evicted counter counts as lost.
+"""
 
 from __future__ import annotations
 

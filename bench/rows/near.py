@@ -1,5 +1,8 @@
 """What near caches save the servers, and what tracking costs them. The application is `bench/programs/rueidis`.
 
+At full load, the side with near caches completes several times as many requests, and its rounds end before a copy has
+reached its maximum age. Only `near-paced` includes that cost. On ten nodes, the rounds differ by up to half.
+
 The application reads JSON on stdin: its plan, and then one order for each round. It answers each with a line.
 """
 
