@@ -184,7 +184,7 @@ async def test_health_has_only_what_the_headline_leaves_out(new_page, width, at_
 
 async def test_flags_are_set_as_code(new_page):
     backend = Backend(composed(3, apart=1, security={"exposures": ["there is no --tokens"]}))
-    step = "Give n-3 and a--b the same --gossip-keyring, (--etcd-ca/--tls-key) or <i>--id</i>; run `zephyr stop --hold`."
+    step = "Give n-3 and a--b the same --gossip-keyring, (--etcd-ca/--tls-key) or <i>--id</i>; `zephyr stop --hold`."
     backend.pages["/debug/cluster"]["findings"][0]["next_step"] = step
     page, _ = await open_page(new_page, backend)
     shown = page.locator(".banner .next-step dd > p").first
