@@ -42,6 +42,8 @@ class LossWatch:
         self._simulation = simulation
         self._rings: tuple[Ring, ...] = (build_ring((), 1, 1),)
         """Those of the record. The first is the one whose owners are read."""
+        self._emptied: tuple[Ring, ...] = ()
+        """If the record has no member: the rings before it. The last member removes itself just before it exits."""
         self._out: dict[NodeId, RingRecord] = {}
         """Each node that is out of the ring -> the last record that it had in use before."""
         self._lives: dict[NodeId, Life] = {}
@@ -219,7 +221,7 @@ class LossWatch:
         """Take note of a node whose copies no longer count. The keys whose owners are all down get a further cause."""
         others = self._nodes().keys() - {node_id}
         self._has_news = True
-        self.reports.allow(node_id, self._rings)
+        self.reports.allow(node_id, self._rings + self._emptied)
         for key, copies in self.copies.items():
             copies.lose(node_id, cause | without_owner if others.isdisjoint(self.owners(key)) else cause)
         if is_fatal:
@@ -249,6 +251,7 @@ class LossWatch:
         former = () if record.former is None else (_ring_of(record.former.places, record),)
         ring = _ring_of(record.places, record)
         self.record, self._has_news = record, True
+        self._emptied = () if record.places else self._rings
         self._rings = (*former, ring) if record.step == "copy" else (ring, *former)
         for node_id, known in list(self._out.items()):
             if record.owner_place(node_id) not in (None, known.owner_place(node_id)):

@@ -121,6 +121,7 @@ NAMED: Final = {
     "away-node-and-a-new-one": "3-no-etcd term:n3 stop start:n3 add",
     "crashed-sleeper": "3-no-etcd add pause:n2@switch term-all@switch+ kill:n2 start-all",
     "handoff-to-drained-nodes": "3-no-folder drain:n1 term:n2@switch term:n3@switch",
+    "start-as-the-last-node-leaves": "3-no-folder term:n1 term-all start:n1@switch",
     "stop-while-fetching": "3-no-etcd kill:n1 start:n1@copy term-all@copy+",
     "stop-by-a-drained-node": "3 drain:n1 stop",
     "missed-stop-starts-first": "3 term:n1 etcd-stop term-all etcd-start start:n1",
