@@ -159,8 +159,12 @@ async def test_a_phone_shows_the_evidence_of_a_finding_that_blames_no_node(new_p
     page, _ = await open_page(new_page, backend, 390)
     await expect(page.locator(".banner .next-step")).to_be_visible()
     await expect(page.locator(".banner .evidence li")).to_have_count(0)
+    link = page.locator(".banner").get_by_role("link", name="Show the evidence")
+    await link.click()
+    await expect(page.locator("#health .evidence li").first).to_be_in_viewport()
     backend.pages["/debug/cluster"]["findings"][0]["nodes"] = []
     await expect(page.locator(".banner .evidence li")).to_be_visible()
+    await expect(link).to_have_count(0)
 
 
 @pytest.mark.parametrize(("width", "at_the_top"), [(LAPTOP[0], 2), (390, 0)])
@@ -186,7 +190,9 @@ async def test_flags_are_set_as_code(new_page):
     backend = Backend(composed(3, apart=1, security={"exposures": ["there is no --tokens"]}))
     step = "Give n-3 and a--b the same --gossip-keyring, (--etcd-ca/--tls-key) or <i>--id</i>; `zephyr stop --hold`."
     backend.pages["/debug/cluster"]["findings"][0]["next_step"] = step
+    backend.pages["/debug/cluster"]["nodes"][-1]["reason"] = "it has another --cluster"
     page, _ = await open_page(new_page, backend)
+    await expect(page.locator("#matrix .reason code")).to_have_text(["--cluster"])
     shown = page.locator(".banner .next-step dd > p").first
     await expect(shown).to_have_text(step.replace("`", ""))
     flags = ["--gossip-keyring", "--etcd-ca", "--tls-key", "--id", "zephyr stop --hold"]

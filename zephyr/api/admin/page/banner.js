@@ -52,9 +52,15 @@ export function banner({ level, word, text, finding, hint }, { link }) {
       <h2>${prose(text)}</h2>
       ${since}
     </div>
-    ${hint ? html`<p class="hint">${prose(hint)}</p>` : nothing} ${finding ? findingDetails(finding, evidenceRoom(finding)) : nothing}
+    ${hint ? html`<p class="hint">${prose(hint)}</p>` : nothing} ${finding ? details(finding) : nothing}
     ${link.outdatedS === null ? otherLines(link.gathered, finding) : nothing}
   </section>`;
+}
+
+function details(finding) {
+  const room = evidenceRoom(finding);
+  const link = finding.evidence.length && !room ? html`<p class="to-evidence">${sectionLink("health", "Show the evidence")}</p>` : nothing;
+  return [findingDetails(finding, room), link];
 }
 
 /** How many sentences of evidence stand at the top. On a phone, the card of a blamed node must stay on the first screen. */

@@ -2,7 +2,7 @@
 
 import { html, nothing } from "./vendor/lit-html.js";
 import { nameOf, shortNameOf, sortedIds } from "./names.js";
-import { head, named, sign, spoken } from "./parts.js";
+import { head, named, sign, spoken, withFlags } from "./parts.js";
 import { ETCD, GONE_SHOWN_S, GOSSIP, NOTHING, duration, isGone, observers } from "./words.js";
 
 /** Beyond so many members, cells have no room for how long it has been so. */
@@ -78,7 +78,7 @@ function observerRow(node, subjects, views, withAges) {
   if (!node.answered) {
     return html`<tr class="silent">
       ${name}
-      <td colspan=${subjects.length + 2}><span class="reason">did not respond: ${node.reason}</span></td>
+      <td colspan=${subjects.length + 2}><span class="reason">did not respond: ${withFlags(node.reason ?? "")}</span></td>
     </tr>`;
   }
   const said = new Map(node.views.members.map((row) => [row.id, row]));
