@@ -52,6 +52,7 @@ CASES: dict[str, tuple[Entries, dict[str, Any]]] = {
     "an outage afterwards": ([*HEALED, *OUTAGE], {"kind": "etcd", "members": [], "back_s": 4}),
     "an outage meanwhile": ([*killed(28, "n3"), *OUTAGE], {"kind": "exit", "back_s": None}),
     "a start before etcd": ([(3, "etcd-unreachable", "", "starting"), OUTAGE[1]], {"kind": None}),
+    "another reason": ([*OUTAGE, (OUTAGE[0][0] + 1, "etcd-unreachable", "", "still")], {"kind": "etcd", "back_s": 4}),
 }  # fmt: skip
 
 

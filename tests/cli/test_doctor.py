@@ -8,12 +8,14 @@ import re
 import socket
 import subprocess
 import sys
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 
 import pytest
+import trustme
 
 from tests.support.cli.scripted_node import server_tls
 from tests.support.clients.client_secrets import ClientSecrets
+from tests.support.real_etcd import etcdctl
 from zephyr.cli import main
 from zephyr.cli.doctor import _print
 from zephyr.config import Settings, parse_setting, validated
@@ -178,6 +180,36 @@ async def test_the_advice_mentions_tls_when_a_plain_node_meets_an_etcd_with_tls(
     async with server:
         [item] = await found("etcd", etcd=(f"127.0.0.1:{server.sockets[0].getsockname()[1]}",))
     assert "set --etcd-ca" in item.advice
+
+
+@pytest.mark.parametrize(("days", "result"), [(100, "ok"), (3, "warning"), (-1, "failed")])
+async def test_the_end_of_etcds_certificate_is_shown(tmp_path, days, result):
+    authority, ends = trustme.CA(), datetime.now(UTC) + timedelta(days)
+    ca, own, client = (str(tmp_path / name) for name in ("ca", "own", "client"))
+    authority.cert_pem.write_to_path(ca)
+    authority.issue_cert("127.0.0.1", not_after=ends).private_key_and_cert_chain_pem.write_to_path(own)
+    authority.issue_cert("node").private_key_and_cert_chain_pem.write_to_path(client)
+    flags = f"--cert-file={own}", f"--key-file={own}", f"--trusted-ca-file={ca}", "--client-cert-auth"
+    etcd = EmbeddedEtcd(scheme="https", arguments=flags)
+    await etcd.start()
+    try:
+        [item] = await found("etcd", etcd=(etcd.endpoint,), etcd_ca=ca, etcd_cert=client, etcd_key=client)
+    finally:
+        await etcd.close()
+    assert (item.result, item.found[-20:]) == (result, f"{ends:%F %H:%M} UTC")
+    assert item.advice.lower().startswith("renew") == (result != "ok")
+
+
+async def test_an_etcd_that_grants_leases_but_demands_a_password_for_keys_fails():
+    etcd = EmbeddedEtcd(arguments=("--bcrypt-cost", "4"))
+    await etcd.start()
+    try:
+        for words in ("user add root:secret", "user grant-role root root", "auth enable"):
+            await etcdctl(etcd, *words.split())
+        [item] = await found("etcd", etcd=(etcd.endpoint,))
+    finally:
+        await etcd.close()
+    assert (item.result, "--etcd-password" in item.advice) == ("failed", True)
 
 
 async def test_the_log_of_the_etcd_client_stays_out_of_the_json():

@@ -20,6 +20,7 @@ from zephyr.config import Settings
 from zephyr.errors import ConfigError
 from zephyr.etcd.choice import KnownRing
 from zephyr.etcd.client import _CHANNEL_OPTIONS, PING_TIMEOUT_MS, EtcdClient, never_lagging
+from zephyr.etcd.reasons import reason_of
 from zephyr.etcd.registration import Keyspace
 from zephyr.local.etcd import EmbeddedEtcd, free_port
 from zephyr.protocol.events import (
@@ -481,13 +482,13 @@ async def test_a_refused_user_learns_the_reason(etcd_with_users):
     nobody = Dialogue(etcd.endpoint)
     reader = Dialogue(etcd.endpoint, etcd_user="reader", etcd_password="secret")  # noqa: S106
     try:
-        for dialogue, effect, reason in (
-            (wrong, ReadSnapshot(), "authentication failed"),
-            (nobody, ReadSnapshot(), "--etcd-user"),
-            (reader, TransactKey("register", KEY, b"value", 0, 0), "permission denied"),
+        for dialogue, effect, code in (
+            (wrong, ReadSnapshot(), "password-refused"),
+            (nobody, ReadSnapshot(), "password-needed"),
+            (reader, TransactKey("register", KEY, b"value", 0, 0), "permission-denied"),
         ):
             failed = await dialogue.ask(effect, EtcdCallFailed)
-            assert reason in failed.reason
+            assert reason_of(failed.reason).code == code
             assert failed.definite
         await reader.ask(ReadSnapshot(), EtcdSnapshotRead)
     finally:

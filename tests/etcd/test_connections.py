@@ -15,6 +15,7 @@ from tests.support.waiting import WAIT_MAX_S, until
 from zephyr.config import Settings
 from zephyr.etcd.choice import KnownRing
 from zephyr.etcd.client import EtcdClient, never_lagging
+from zephyr.etcd.reasons import reason_of
 from zephyr.local.etcd import EmbeddedEtcd
 from zephyr.protocol.events import EtcdSnapshotRead, ReadSnapshot
 
@@ -164,14 +165,21 @@ async def test_files_as_windows_saves_them_are_read(tmp_path, files, tls_etcd, c
     assert client.expiries.keys() == {"etcd-ca", "etcd-cert"}
 
 
-@pytest.mark.parametrize(("host", "advice"), [("127.0.0.1", "--etcd-ca"), ("localhost", "another host")])
-async def test_a_refused_certificate_of_etcd_is_explained(files, tls_etcd, closing, host, advice):
-    if advice == "--etcd-ca":
-        del files["etcd_ca"]
-    client = closing(Client(tls_etcd.endpoint.replace("127.0.0.1", host), **files))
+@pytest.mark.parametrize(
+    ("host", "left_out", "code"),
+    [
+        ("127.0.0.1", ["etcd_ca"], "certificate-untrusted"),
+        ("localhost", [], "certificate-host"),
+        ("127.0.0.1", ["etcd_cert", "etcd_key"], "client-certificate"),
+        ("127.0.0.1", ["etcd_ca", "etcd_cert", "etcd_key"], "connection-closed"),
+    ],
+)
+async def test_a_refusal_in_tls_is_explained(files, tls_etcd, closing, host, left_out, code):  # noqa: PLR0917
+    given = {name: path for name, path in files.items() if name not in left_out}
+    client = closing(Client(tls_etcd.endpoint.replace("127.0.0.1", host), **given))
 
     async def is_explained():
         client.execute(ReadSnapshot())
-        return advice in (await client.events.get()).reason
+        return reason_of((await client.events.get()).reason).code == code
 
     await until(is_explained)

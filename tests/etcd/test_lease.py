@@ -32,7 +32,7 @@ from zephyr.protocol.events import (
     TransactKey,
     WatchKeys,
 )
-from zephyr.protocol.model import Instant, Member, Registration
+from zephyr.protocol.model import EtcdStatus, Instant, Member, Registration
 from zephyr.ring.record import Place, ReplicationConfig, RingRecord, first_record
 
 SETTINGS = Settings(id="n1")
@@ -130,7 +130,8 @@ def test_a_registration_refused_after_an_outage_leads_to_a_new_lease_without_a_w
     [put] = calls(machine.on_granted(LeaseGranted(78, 10, 20.1), at(20.2)))
     assert put.lease_id == 78
     assert machine.reachable
-    assert machine.on_failed(EtcdCallFailed(KeepLeaseAlive(77), "deadline", definite=False), at(20.3)) == []
+    effects = machine.on_failed(EtcdCallFailed(KeepLeaseAlive(77), "deadline", definite=False), at(20.3))
+    assert effects == [KeepLeaseAlive(78)]  # It ends the failure of the renewals.
     assert machine.reachable, "the result of the old lease's keep-alive does not matter"
 
 
@@ -430,6 +431,70 @@ def test_a_refusal_ends_when_etcd_writes_again_although_this_node_has_nothing_to
     machine.on_transacted(EtcdTransactionDone(put.tag, False, 11), at(7))
     assert (machine.status().reason, machine.change_count > changes, machine.mirror.is_synced) == ("", True, True)
     assert not any(isinstance(call, TransactKey) for call in machine.poll(at(100)))
+
+
+def answered(machine, call, second):
+    """Let a call succeed."""
+    now = at(second)
+    match call:
+        case ReadSnapshot():
+            return machine.on_snapshot(EtcdSnapshotRead(11, (ring_pair(),)), now)
+        case CheckKeys():
+            return machine.on_checked(EtcdKeysChecked(machine.revision, tuple(machine.mirror._keys.items()), 0), now)
+        case KeepLeaseAlive():
+            return machine.on_kept_alive(LeaseKeptAlive(call.lease_id, 10, second), now)
+        case GrantLease():
+            return machine.on_granted(LeaseGranted(77, 10, second), now)
+        case TransactKey():
+            return machine.on_transacted(EtcdTransactionDone(call.tag, call.tag != "probe", 11), now)
+    return []
+
+
+def run(machine, effects, seconds, failing=(), *, definite=False):
+    """Fail the calls of some types, and answer all others. Yield the effects of each step."""
+    for second in seconds:
+        waiting = calls([*effects, *machine.poll(at(second))])
+        effects = []
+        for call in waiting:
+            if isinstance(call, failing):
+                effects += machine.on_failed(EtcdCallFailed(call, "timed out", definite=definite), at(second))
+            else:
+                effects += answered(machine, call, second)
+        yield effects
+
+
+@pytest.mark.parametrize("definite", [False, True])
+@pytest.mark.parametrize("failing", [(ReadSnapshot, CheckKeys), KeepLeaseAlive, GrantLease, TransactKey], ids=str)
+def test_a_failure_lasts_until_a_call_of_its_kind_succeeds(failing, definite):
+    machine = Fixture().machine if failing is GrantLease else Fixture().registered()
+    first = machine.start(at(1)) if failing is GrantLease else machine.propose(RING.next("n1", "a change"), at(1))
+    told, reasons, effects = [], [], []
+    for effects in run(machine, first, range(1, 60), failing, definite=definite):
+        told += notes(effects) if machine.reported_status().reason else []
+        reasons.append(machine.reported_status().reason)
+    assert len(set(reasons[5:])) == 1
+    assert reasons[-1].endswith("timed out")
+    assert [kind for kind in told if kind.startswith("etcd-")] in (["etcd-unreachable"], ["etcd-refuses"])
+    list(run(machine, effects, range(60, 65)))
+    assert machine.reported_status() == EtcdStatus("connected", "")
+
+
+def test_a_renewed_lease_does_not_let_the_membership_rely_on_an_etcd_that_refuses_listings():
+    machine = Fixture().registered()
+    seen = [machine.reachable for _ in run(machine, [], range(1, 30), (ReadSnapshot, CheckKeys), definite=True)]
+    assert not any(seen[5:])
+    assert machine.lease_deadline_s > 30
+
+
+def test_each_new_reason_of_an_outage_is_noted_once():
+    machine = Fixture().registered()
+    machine.on_watch_ended(EtcdWatchEnded(1, "stream ended"), at(1))
+    told = []
+    for second, reason in enumerate(["a:1: connection refused", "b:1: certificate has expired"] * 2, 1):
+        machine.poll(at(2 * second))
+        effects = machine.on_failed(EtcdCallFailed(ReadSnapshot(), reason, definite=False), at(2 * second))
+        told += [(effect.entry.detail, effect.entry.facts) for effect in effects if isinstance(effect, Note)]
+    assert told == [("a:1: connection refused", ()), ("b:1: certificate has expired", ("still",))]
 
 
 def test_a_refused_registration_makes_the_machine_check_its_lease():

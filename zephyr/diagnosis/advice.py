@@ -8,13 +8,6 @@ from zephyr.diagnosis.symptoms import MANY_ERRORS
 from zephyr.documents.cluster import Finding
 from zephyr.documents.info import NEEDS_GROUP
 
-_ETCD_REFUSALS = {
-    "authentication": "Check --etcd-user and --etcd-password on {nodes}.",
-    "set --etcd-ca": "Set --etcd-ca on {nodes} to the authority that signed the certificate of etcd.",
-    "another host than": "Name etcd in the --etcd of {nodes} as its certificate does.",
-}
-"""By a fragment of a node's reason, the step for an etcd that answers and refuses."""
-_ETCD_SILENCES = ("connection refused", "timed out")
 _OF_CLIENTS = {
     ("unauthorized", "wrong-token"): (
         "Clients are refused for a wrong, revoked or missing token",
@@ -42,8 +35,6 @@ def with_settings_named(survey: Survey, found: Finding) -> Finding:
     if found["code"] == "too-few-nodes" and len(survey.rows) == 1:  # In the wrong place, a node just finds no other.
         setting = "--join" if survey.own["etcd"]["state"] == "off" else "--cluster"
         found["next_step"] += f" If other nodes are running, compare this one's --etcd and {setting} with theirs."
-    elif found["code"] in ("etcd-unavailable", "node-without-etcd"):
-        _name_etcd_settings(survey, found)
     elif found["code"] == "requests-refused":
         _name_client_settings(survey, found)
     return found
@@ -59,22 +50,3 @@ def _name_client_settings(survey: Survey, found: Finding) -> None:
     for_groups = recent_errors(survey, lambda row: row["summary"] == NEEDS_GROUP).total()
     if for_groups >= MANY_ERRORS or 2 * for_groups > mistakes:
         found["summary"], found["impact"], found["next_step"] = _OF_GROUPS
-
-
-def _name_etcd_settings(survey: Survey, found: Finding) -> None:
-    away = {node: views["etcd"] for node, views in survey.views.items() if views["etcd"]["state"] == "unreachable"}
-    reasons, nodes = [etcd["reason"] or "" for etcd in away.values()], survey.names(away)
-    for fragment, step in _ETCD_REFUSALS.items():
-        if all(fragment in reason for reason in reasons):
-            found["summary"] = f"etcd answers, but the settings of {nodes} do not fit it"
-            found["next_step"] = step.replace("{nodes}", nodes)
-            return
-    if any(etcd["revision"] != 0 for etcd in away.values()):  # The same settings have worked before.
-        return
-    if not any(fragment in reason for reason in reasons for fragment in _ETCD_SILENCES):
-        found["next_step"] = (
-            f"Check that the --etcd of {nodes} names the client port of a running etcd, "
-            "and that --etcd-ca, --etcd-cert and --etcd-key fit its use of TLS."
-        )
-    elif found["code"] == "etcd-unavailable":
-        found["next_step"] += f" If etcd is running, correct the --etcd of {nodes}."

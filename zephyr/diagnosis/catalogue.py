@@ -9,11 +9,14 @@ from typing import NamedTuple
 from zephyr.diagnosis.survey import Survey
 from zephyr.diagnosis.traits import Trait
 from zephyr.documents.cluster import Finding, Severity
+from zephyr.etcd.reasons import OTHER
 from zephyr.protocol.model import NodeId
 
 EVIDENCE_MAX = 6
 _BY_NUMBER = re.compile(r"\[(\w+)/(\w+)\]")
 _PORTS = "by default UDP and TCP 7946, and TCP 7846"
+_BY_REASON = OTHER.step
+"""The step of a finding about etcd is that of its reason, in `zephyr.etcd.reasons`."""
 
 
 class Kind(NamedTuple):
@@ -125,19 +128,19 @@ KINDS = {
     "etcd-unavailable": Kind(
         "warning", "etcd is down or unreachable",
         "Flushes fail, no new node can join, and dead nodes are not replaced.",
-        "Get etcd running, or repair the network to it. Nodes reconnect by themselves.", "ZephyrEtcdAway",
+        _BY_REASON, "ZephyrEtcdAway",
         blocked="Some keys have fewer copies. Without etcd, no node can take over a dead one's keys, "
         "and flushes fail.",
         traits=Trait.ETCD),
     "node-without-etcd": Kind(
         "warning", "{nodes} cannot reach etcd, although other nodes can",
         "Without etcd, a node serves only while it reaches most other nodes.",
-        "Run `zephyr doctor` on {nodes}, and check --etcd and the route to etcd.", "ZephyrEtcdAway",
+        _BY_REASON, "ZephyrEtcdAway",
         traits=Trait.ETCD, note="cannot reach etcd"),
     "etcd-unusable": Kind(
         "warning", "etcd answers, but {nodes} cannot use it as configured",
         "Nodes may be unable to join or leave.",
-        "Run `etcdctl alarm list`, and `zephyr doctor` on {nodes}.", "ZephyrEtcdReadOnly",
+        _BY_REASON, "ZephyrEtcdReadOnly",
         blocked="Some keys have fewer copies. Until etcd is usable, no node can take over a dead one's keys.",
         traits=Trait.ETCD),
     "etcd-address-silent": Kind(

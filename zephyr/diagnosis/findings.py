@@ -86,7 +86,8 @@ def _of_unexplained(survey: Survey, causes: Sequence[Cause]) -> Iterator[Finding
             by_code[symptom.code].append(symptom)
     for code, alike in by_code.items():
         evidence = (each.evidence or each.text for each in alike)
-        found = finding(survey, code, {item for each in alike for item in each.nodes}, evidence)
+        step = " ".join(dict.fromkeys(each.step for each in alike if each.step))
+        found = finding(survey, code, {item for each in alike for item in each.nodes}, evidence, next_step=step)
         if alike[0] in problems:
             found["severity"] = "warning"
         if code == "state-file":  # Its symptoms have little in common, and each names its reason.

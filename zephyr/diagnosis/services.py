@@ -8,6 +8,7 @@ from statistics import median
 
 from zephyr.diagnosis.catalogue import Cause, finding
 from zephyr.diagnosis.survey import Survey, is_starting
+from zephyr.etcd.reasons import REASONS, next_step, reason_of
 from zephyr.protocol.model import NodeId
 from zephyr.replication.skew import SKEW_MAX_MS
 
@@ -30,16 +31,29 @@ def of_etcd(survey: Survey) -> Iterator[Cause]:
             by_reason[views["etcd"]["reason"] or "reason unknown"].append(node_id)
     if not away_s:
         return
-    evidence = [f"{survey.names(ids)} cannot reach etcd: {reason}" for reason, ids in by_reason.items()]
+    evidence = [f"{survey.names(ids)} {etcd_words(reason)}" for reason, ids in by_reason.items()]
     if connected_s:
         evidence.append(f"{survey.names(connected_s)} can reach it")
-    blamed = [node_id for node_id, age_s in away_s.items() if age_s >= ETCD_NOTICED_S]
-    if blamed and max(connected_s.values(), default=0.0) >= ETCD_NOTICED_S:
-        yield Cause(finding(survey, "node-without-etcd", blamed, evidence, age_s=max(away_s.values())), away_s)
+    # A reason that names a cause says more than the silence that other nodes may meet.
+    text = min(by_reason, key=lambda item: (not reason_of(item).names_a_cause, REASONS.index(reason_of(item))))
+    reason, age_s = reason_of(text), max(away_s.values())
+    never_connected = [node_id for node_id in away_s if survey.views[node_id]["etcd"]["revision"] == 0]
+    step = next_step(text, has_worked=len(never_connected) < len(away_s))
+    is_noticed = max(connected_s.values(), default=0.0) >= ETCD_NOTICED_S
+    blamed = [node_id for node_id in away_s if is_noticed and away_s[node_id] >= ETCD_NOTICED_S]
+    summary = reason.headline if reason.names_a_cause else ""
+    if connected_s and (blamed := blamed or never_connected):
+        found = finding(survey, "node-without-etcd", blamed, evidence, age_s=age_s, summary=summary, next_step=step)
+        yield Cause(found, away_s)
         return
-    summary = "etcd is failing, or some nodes cannot reach it" if connected_s else ""
-    found = finding(survey, "etcd-unavailable", (), evidence, age_s=max(away_s.values()), summary=summary)
+    summary = summary or ("etcd is failing, or some nodes cannot reach it" if connected_s else "")
+    found = finding(survey, "etcd-unavailable", (), evidence, age_s=age_s, summary=summary, next_step=step)
     yield Cause(found, survey.rows)
+
+
+def etcd_words(reason: str) -> str:
+    """Return what is said of a node that is without etcd for this reason."""
+    return f"cannot {'use' if reason_of(reason).names_a_cause else 'reach'} etcd: {reason}"
 
 
 def of_clocks(survey: Survey) -> Iterator[Cause]:

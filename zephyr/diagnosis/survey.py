@@ -12,7 +12,7 @@ from zephyr.documents.merges import merged_errors
 from zephyr.documents.peers import passed_on
 from zephyr.documents.redaction import for_monitor
 from zephyr.documents.views import MemberRow, PeerSigns, Return, Views
-from zephyr.etcd.lease import REASON_AT_START
+from zephyr.etcd.reasons import AT_START
 from zephyr.protocol.model import VERDICT_RESTARTING, NodeId
 
 NAMED_MAX = 3
@@ -139,7 +139,7 @@ def ring_of(views: Views) -> tuple[str, str]:
 
 def is_starting(views: Views) -> bool:
     """Return whether a node has no ring, although nothing has gone wrong with etcd so far."""
-    return ring_of(views)[0] == "0" and (views["etcd"]["reason"] or "") in ("", REASON_AT_START)
+    return ring_of(views)[0] == "0" and (views["etcd"]["reason"] or "") in ("", AT_START)
 
 
 def listed(names: Iterable[str]) -> str:

@@ -13,11 +13,13 @@ from typing import NamedTuple
 from zephyr.diagnosis.catalogue import KINDS
 from zephyr.diagnosis.memory import RETIRED_NOTICE
 from zephyr.diagnosis.requests import is_mistake, recent_errors
+from zephyr.diagnosis.services import etcd_words
 from zephyr.diagnosis.survey import Survey, is_starting, ring_of
 from zephyr.diagnosis.zones import overloaded
 from zephyr.documents.cluster import NodeEntry
 from zephyr.documents.info import Info
 from zephyr.documents.views import MemberRow
+from zephyr.etcd.reasons import next_step, reason_of
 from zephyr.protocol.model import VERDICT_AGREED, VERDICT_RESTARTING, NodeId
 from zephyr.ring.ring import RingMember
 
@@ -38,6 +40,8 @@ class Symptom(NamedTuple):
     text: str
     evidence: str = ""
     """What a finding shows in place of a text that explains internal rules."""
+    step: str = ""
+    """The next step of its finding, where that depends on the symptom."""
 
 
 class Symptoms:
@@ -59,7 +63,7 @@ class Symptoms:
             yield from self._of_nodes(survey.entries)
         yield from self._of_addresses()
         for text, ids in self._reporters(lambda info: info["problems"]):
-            yield Symptom("etcd-unusable", ids, f"{self._all(ids)}: {text}")
+            yield Symptom("etcd-unusable", ids, f"{self._all(ids)}: {text}", step=next_step(text))
         for node_id, info in survey.infos.items():
             if awaited := self._some(info["startup_wait"]["members"]):
                 how = "without telling etcd" if survey.own["etcd"]["state"] != "off" else "their data"
@@ -155,9 +159,10 @@ class Symptoms:
             etcd, info = survey.views[node_id]["etcd"], survey.infos.get(node_id)
             if etcd["state"] == "unreachable":
                 code = "not-ready" if is_starting(survey.views[node_id]) else ""
-                yield self._about(code, node_id, f" cannot reach etcd: {etcd['reason'] or 'reason unknown'}")
+                yield self._about(code, node_id, f" {etcd_words(etcd['reason'] or 'reason unknown')}")
             elif etcd["state"] == "connected" and etcd["reason"]:  # It refuses writes, or has a newer release's record.
-                yield self._about("etcd-unusable", node_id, f": {etcd['reason']}")
+                refused = self._about("etcd-unusable", node_id, f": {etcd['reason']}")
+                yield refused._replace(step=next_step(etcd["reason"]))
             if info is None or info["slots_pending"] is None:
                 yield self._about("no-status", node_id, " did not report its rebalancing progress")
             elif info["slots_pending"]:
@@ -180,7 +185,9 @@ class Symptoms:
         for text, ids in self._reporters(lambda info: info["notices"]):
             code, member = coded.get(text, ("node-notice", None))
             if not text.startswith(RETIRED_NOTICE):
-                yield Symptom(code, [member] if member else ids, f"{self._all(ids)}: {text}")
+                is_refusal = code == "etcd-address-silent" and reason_of(text).names_a_cause
+                step = next_step(text) if is_refusal else ""
+                yield Symptom(code, [member] if member else ids, f"{self._all(ids)}: {text}", step=step)
 
     def _of_keyrings(self) -> Iterator[Symptom]:
         """Yield the remaining steps of enabling peer encryption or rotating a key. There are none without a keyring."""

@@ -63,6 +63,8 @@ class OwnEtcd(TypedDict):
     since_s: float | None
     lease_ttl_s: float | None
     reason: Reported[str]
+    reason_code: Reported[str]
+    """Of `zephyr.etcd.reasons`. Empty without a reason."""
 
 
 class OwnGossip(TypedDict):

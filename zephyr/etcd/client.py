@@ -52,6 +52,7 @@ from zephyr.config import Settings, format_address, parse_address
 from zephyr.errors import EtcdError
 from zephyr.etcd.choice import NAMELESS, KnownRing, StoredRing, is_unanimous, named
 from zephyr.etcd.endpoints import Endpoints
+from zephyr.etcd.reasons import reason_of
 from zephyr.etcd.registration import Keyspace
 from zephyr.etcd.tls import EtcdCertificates
 from zephyr.protocol.events import (
@@ -111,8 +112,6 @@ log: structlog.stdlib.BoundLogger = structlog.get_logger("zephyr")
 
 _T = TypeVar("_T")
 _Metadata: TypeAlias = tuple[tuple[str, str], ...]
-_CLOSED = ("Socket closed", "Connection reset", "Broken pipe", "GOAWAY")
-"""Messages of gRPC for a connection that ended during a call. Chance decides which of them appears."""
 _IDEMPOTENT = (ReadSnapshot, CheckKeys, KeepLeaseAlive, RevokeLease)
 _ELSEWHERE = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED)
 _CANNOT_SERVE = ("rpc not supported for learner", "not capable")
@@ -122,15 +121,6 @@ _UNCERTAIN = (*_ELSEWHERE, grpc.StatusCode.CANCELLED, grpc.StatusCode.UNKNOWN, g
 _TOKEN_REFUSED = ("user name is empty", "revision of auth store is old", "revision in header is old")
 """Messages of etcd for a call that needs another token, in addition to `UNAUTHENTICATED`. Their codes differ by
 version."""
-_EXPLANATIONS = {
-    "database space exceeded": "out of space, refuses writes: compact and defragment etcd, then disarm its alarm",
-    "user name is empty": "authentication is enabled: set --etcd-user and --etcd-password",
-    "Internal error from Core": "the call ended before its request was sent",
-    "certificate has expired": "its certificate, or that of its authority, has expired",
-    "CERTIFICATE_VERIFY_FAILED": "its certificate cannot be verified: set --etcd-ca to the authority that signed it",
-    "Hostname Verification Check failed": "its certificate is for another host than the one in --etcd",
-}
-"""Advice for errors with unclear messages."""
 _CHANNEL_OPTIONS = (
     # Otherwise, a new channel to a failed address shares the old channel's connection and back-off.
     ("grpc.use_local_subchannel_pool", 1),
@@ -669,15 +659,10 @@ def _rpc_error(code: grpc.StatusCode, details: str) -> grpc.aio.AioRpcError:
 def _reason(endpoint: str, error: grpc.aio.AioRpcError) -> str:
     """Return the reason of a failure in one short line, for operators."""
     code, details = error.code(), (error.details() or "").strip().removesuffix(": OK")
-    for fragment, explanation in _EXPLANATIONS.items():
-        if fragment in details:
-            return f"{endpoint}: {explanation}"
     if code is grpc.StatusCode.DEADLINE_EXCEEDED:
         return f"{endpoint}: timed out"
-    if "Connection refused" in details:
-        return f"{endpoint}: connection refused"
-    if any(word in details for word in _CLOSED):
-        return f"{endpoint}: connection closed"
+    if explanation := reason_of(details).explanation:
+        return f"{endpoint}: {explanation}"
     if code is grpc.StatusCode.UNAVAILABLE:
         tail = details.rpartition(":")[2].strip(" ]") or "unavailable"
         return f"{endpoint}: {tail[:120]}"

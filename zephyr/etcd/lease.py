@@ -8,8 +8,11 @@ them, so it has a mirror of the registrations and of the record.
 `zephyr.etcd.mirror`. It also writes proposed ring records, and tracks whether etcd is reachable. It does not decide
 which members own data (`zephyr.membership` does).
 
-An etcd that is out of space or read-only refuses to write, but answers all other calls. It counts as reachable. A node
-may have nothing more to write after a refusal, so it probes with a write that cannot take effect.
+An etcd that is out of space or read-only refuses to write, but answers all other calls. It counts as reachable.
+
+The membership relies on etcd again as soon as it answers. Operators are told of a failure until a call of the same kind
+succeeds (`zephyr.etcd.failures`). A node may have nothing more to write, so it probes with a write that cannot take
+effect.
 """
 
 from __future__ import annotations
@@ -18,7 +21,9 @@ import random
 from math import inf
 
 from zephyr.config import Settings
+from zephyr.etcd.failures import CallKind, EtcdFailures
 from zephyr.etcd.mirror import EtcdMirror
+from zephyr.etcd.reasons import AT_START, explained
 from zephyr.etcd.registration import Keyspace, is_of_prototype
 from zephyr.etcd.retried_call import RETRY_MAX_S, RetriedCall, note
 from zephyr.etcd.session import EtcdSession
@@ -45,9 +50,8 @@ from zephyr.protocol.events import (
 from zephyr.protocol.model import EtcdStatus, Instant, Member, NodeId, Registration, RingVersion
 from zephyr.ring.record import RingRecord, version_of
 
-REASON_AT_START = "not asked yet"
 PROBE_AFTER_S = 2 * RETRY_MAX_S
-"""Time from a refusal to the probe. A write that is still needed is repeated sooner, and takes the probe's place."""
+"""Time from a failed write to the probe. A write that is still needed is repeated sooner, and takes its place."""
 NO_REVISION = -1
 LEAVE_MAX_S = 1.0
 """Time that a leaving node waits for etcd. If etcd does not answer, the lease still ends after its TTL."""
@@ -98,14 +102,14 @@ class EtcdMembership:
         self._leaving = False
         self._leave_deadline_s = inf
         self._propose, self._probe = RetriedCall(), RetriedCall()
+        self._write_failed_s = -inf
         self._proposed: tuple[RingRecord, int] | None = None
         """Next record, and the revision of the record that it replaces."""
-        self._reason = REASON_AT_START
+        self._reason = AT_START
         self._is_reachable = False
-        self.state_since_s = now.monotonic_s
-        """When etcd last became reachable or unreachable."""
-        self.refusal = ""
-        """Reason why etcd refuses to write; empty when it does not refuse."""
+        self._is_read_refused = False
+        """Whether etcd has refused the latest listing. Its other answers then do not make it reachable."""
+        self.failures = EtcdFailures(now)
 
     # --- state for other modules --------------------------------------------------------------------
 
@@ -145,6 +149,11 @@ class EtcdMembership:
         return self._is_reachable
 
     @property
+    def refusal(self) -> str:
+        """Reason why etcd refuses to write; empty when it does not refuse."""
+        return self.failures.refusal
+
+    @property
     def is_renewing(self) -> bool:
         """Whether a call to get or keep the lease is in flight, and etcd is expected to answer it."""
         session = self.session
@@ -165,7 +174,7 @@ class EtcdMembership:
     @property
     def is_awaited(self) -> bool:
         """Whether this process has neither read etcd nor failed to."""
-        return not self.listed and self._reason == REASON_AT_START
+        return not self.listed and self._reason == AT_START
 
     def renewed_after_s(self, node_id: NodeId) -> float:
         """Return a monotonic second after which a member must have renewed its lease; -inf without such proof.
@@ -178,9 +187,24 @@ class EtcdMembership:
         return at_s if self.reachable and at_s > extended_s else -inf
 
     def status(self) -> EtcdStatus:
-        """Return the state of this node's contact with etcd, for views and admin endpoints."""
-        if not self.reachable:
-            return EtcdStatus("unreachable", self._reason)
+        """Return the state of this node's contact with etcd, for the membership's views."""
+        return self._connected_status() if self.reachable else EtcdStatus("unreachable", self.reason)
+
+    def reported_status(self) -> EtcdStatus:
+        """Return that state for metrics and admin endpoints, in which one kind of call cannot hide another."""
+        return EtcdStatus("unreachable", self.reason) if self.failures.reason else self.status()
+
+    @property
+    def reason(self) -> str:
+        """Why etcd cannot be used, or could not the last time."""
+        return self.failures.reason or self._reason
+
+    def explain(self) -> str:
+        """Return what is wrong and the next step, as the end of a command's error. Empty if nothing is."""
+        reason = self.reported_status().reason
+        return explained(reason, " from here", has_worked=self.listed) if reason else ""
+
+    def _connected_status(self) -> EtcdStatus:
         reason = f"etcd refuses to write: {self.refusal}" if self.refusal else str(self.mirror.newer or "")
         return EtcdStatus("connected", reason)
 
@@ -267,7 +291,7 @@ class EtcdMembership:
         if self.mirror.went_back(event.revision):
             self.session.renew_now(now)
             effects.append(note(now, "etcd-wiped", "", f"revision went back to {event.revision}"))
-        return [*self._reached(now), *effects, *self._plan(now)]
+        return [*self._succeeded("read", now), *effects, *self._plan(now)]
 
     def _objection_to_start(self, event: EtcdSnapshotRead) -> str:
         """Refuse to start beside nodes of the prototype: this node would found an empty cluster next to them."""
@@ -286,7 +310,8 @@ class EtcdMembership:
         if not self.mirror.is_watch(event.watch_id) or not self.mirror.is_synced or event.revision < self.revision:
             return []
         self.change_count += 1
-        return [*self._reached(now), *self.mirror.on_watched(event, now), *self._plan(now)]
+        self._reached()
+        return [*self.mirror.on_watched(event, now), *self._plan(now)]
 
     def on_watch_ended(self, event: EtcdWatchEnded, now: Instant) -> list[Effect]:
         """Make a new snapshot, because this node may have missed changes."""
@@ -297,27 +322,27 @@ class EtcdMembership:
 
     def on_checked(self, event: EtcdKeysChecked, now: Instant) -> list[Effect]:
         """Compare a linearizable listing of the keys with the mirror."""
-        notes = self._reached(now)
+        notes = self._succeeded("read", now)
         self.mirror.on_checked(event, now)
         return [*notes, *self._plan(now)]
 
     def on_granted(self, event: LeaseGranted, now: Instant) -> list[Effect]:
         """Use a new lease."""
         self.session.on_granted(event, now)
-        self._accepted()
-        return [*self._reached(now), *self._plan(now)]
+        if self.failures.is_open("renewal"):  # The failed one was of an earlier lease.
+            self.session.renew_now(now)
+        return [*self._succeeded("grant", now), *self._plan(now)]
 
     def on_kept_alive(self, event: LeaseKeptAlive, now: Instant) -> list[Effect]:
         """Record the lease's new expiry, or that etcd no longer knows it."""
         self.session.keep_alive.succeed()
         if event.lease_id != self.session.lease_id or self._leaving:  # This node has given that lease up.
             return self._plan(now)
-        return [*self._reached(now), *self.session.on_kept_alive(event, now), *self._plan(now)]
+        return [*self._succeeded("renewal", now), *self.session.on_kept_alive(event, now), *self._plan(now)]
 
     def on_transacted(self, event: EtcdTransactionDone, now: Instant) -> list[Effect]:
         """Handle the result of a write: of this node's registration, of the ring record, or of a probe."""
-        notes = self._reached(now)
-        self._accepted()
+        notes = self._succeeded("write", now)
         if event.tag == "probe":
             self._probe.succeed()
             return [*notes, *self._plan(now)]
@@ -350,19 +375,18 @@ class EtcdMembership:
         retried.fail(now.monotonic_s, self._rng)
         if retried is self._propose:
             retried.cancel()  # A member proposes the change again if it is still needed.
-        if event.definite and retried in (self.session.register, self._propose, self._probe, self.session.grant):
-            return [*self._refused(retried, event.reason, now), *self._plan(now)]
-        notes: list[Effect] = []
-        if self.reachable:
+        kind = self._kind_of(retried)
+        if kind == "write":
+            self._write_failed_s = now.monotonic_s
+        before = self.status()
+        if event.definite and kind in ("grant", "write") and retried is not self.session.revoke:
+            notes = self._refused(retried, event.reason, now)
+        else:
+            notes = self.failures.on_failed(kind, event.reason, now)
             self._is_reachable = False
-            self.state_since_s = now.monotonic_s
-            self.change_count += 1
-            notes.append(note(now, "etcd-unreachable", "", event.reason))
-        elif self._reason != event.reason:
-            self.change_count += 1
-            if self._reason == REASON_AT_START:
-                notes.append(note(now, "etcd-unreachable", "", f"{event.reason}; retrying", ("starting",)))
-        self._reason = event.reason
+            self._is_read_refused |= event.definite and kind == "read"
+            self._reason = event.reason
+        self.change_count += self.status() != before
         return [*notes, *self._plan(now)]
 
     def _refused(self, retried: RetriedCall, reason: str, now: Instant) -> list[Effect]:
@@ -372,19 +396,16 @@ class EtcdMembership:
         """
         if retried is self.session.register:
             self.session.on_registration_refused(now)
-        self._probe.reschedule(now.monotonic_s + PROBE_AFTER_S)
-        if self.refusal == reason:
-            return []
-        self.refusal = reason
-        self.change_count += 1
-        return [note(now, "etcd-refuses", "", reason)]
+        return self.failures.on_refused(self._kind_of(retried), reason, now)
 
-    def _accepted(self) -> None:
-        """Record that etcd takes writes."""
-        self._probe.cancel()
-        if self.refusal:
-            self.refusal = ""
-            self.change_count += 1
+    def _succeeded(self, kind: CallKind, now: Instant) -> list[Effect]:
+        """Record that a call has succeeded."""
+        refusal = self.refusal
+        notes = self.failures.on_succeeded(kind, now)
+        self.change_count += self.refusal != refusal
+        self._is_read_refused &= kind != "read"
+        self._reached()
+        return notes
 
     # --- the next calls -----------------------------------------------------------------------------
 
@@ -422,6 +443,7 @@ class EtcdMembership:
             self.mirror.snapshot.want(at_s)
             for retried in (self.mirror.check, self.session.register, self._propose):
                 retried.cancel()
+        self._plan_probe(at_s)
         if self._leaving:
             self.session.register.cancel()
             if not self.session.lease_id:
@@ -431,6 +453,11 @@ class EtcdMembership:
         elif self.mirror.is_synced:
             self.session.plan(at_s)
         return self.poll(now)
+
+    def _plan_probe(self, at_s: float) -> None:
+        self._probe.cancel()
+        if self.mirror.is_synced and self.failures.is_open("write") and not self._probe.in_flight:
+            self._probe.want(max(at_s, self._write_failed_s + PROBE_AFTER_S))
 
     def _retried_call_of(self, effect: EtcdEffect) -> RetriedCall | None:
         match effect:
@@ -453,12 +480,15 @@ class EtcdMembership:
             case WatchKeys():
                 return None  # A watch can end, but not fail.
 
-    def _reached(self, now: Instant) -> list[Effect]:
+    def _kind_of(self, retried: RetriedCall) -> CallKind:
+        if retried is self.mirror.snapshot or retried is self.mirror.check:
+            return "read"
+        if retried is self.session.keep_alive:
+            return "renewal"
+        return "grant" if retried is self.session.grant else "write"
+
+    def _reached(self) -> None:
         """Record that etcd is reachable again, once the mirror is synced."""
-        if self._is_reachable or not self.mirror.is_synced:
-            return []
-        away_s = now.monotonic_s - self.state_since_s
-        self._is_reachable = True
-        self.state_since_s = now.monotonic_s
-        self.change_count += 1
-        return [note(now, "etcd-connected", "", f"after {away_s:.1f} s")]
+        if not self._is_reachable and self.mirror.is_synced and not self._is_read_refused:
+            self._is_reachable = True
+            self.change_count += 1

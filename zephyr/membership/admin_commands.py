@@ -168,7 +168,7 @@ class PendingAdminCommands:
             if has_mark and not awaited:
                 effects.append(CompleteRequest(request_id, Outcome(version=flush.mark.version)))
             elif now.monotonic_s >= flush.deadline_s:
-                effects.append(CompleteRequest(request_id, _late(awaited)))
+                effects.append(CompleteRequest(request_id, _late(awaited, self._etcd)))
             else:
                 is_taken = is_taken or has_mark
                 continue
@@ -195,11 +195,13 @@ class PendingAdminCommands:
         return now.monotonic_s < flush.taken_s + confirmed_for_s(self._settings)
 
 
-def _late(awaited: list[NodeId]) -> Outcome:
+def _late(awaited: list[NodeId], etcd: EtcdMembership | None) -> Outcome:
     """Describe the state of a flush that is out of time."""
     if awaited:
         names = ", ".join(awaited)
         detail = f"the flush is recorded; {names} may return older values until it reaches them: retry"
     else:
         detail = "the flush is not in the ring record yet, but may still take effect: retry"
+        if etcd is not None and (failure := etcd.explain()):
+            detail += f"; {failure}"
     return Outcome(Failure.UNKNOWN, detail)

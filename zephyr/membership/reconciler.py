@@ -25,6 +25,7 @@ from math import inf
 
 from zephyr.config import HASH_VERSION, MEMBERS_MAX, Settings
 from zephyr.etcd.lease import EtcdMembership, absent_max_s
+from zephyr.etcd.reasons import explained
 from zephyr.gossip.swim import Swim
 from zephyr.membership.absences import AbsenceTracker
 from zephyr.membership.ownership import LongPause
@@ -298,14 +299,14 @@ class Reconciler:
             if self.proposer.expects_others and self.record is None:
                 return "waiting for the members that its state file names, for up to --restart-grace"
             return "waiting a moment for other nodes that start now"
-        return f"etcd cannot be reached: {status.reason}; retrying (--etcd none runs a cluster without etcd)"
+        return explained(status.reason, has_worked=False)
 
     def objection(self) -> str:
         """Return why this node cannot change the record; empty if it can."""
         if self.etcd is None:
             return ""
         if not self.etcd.reachable or not self.etcd.listed:
-            return "etcd cannot be reached from here"
+            return self.etcd.explain()
         return str(self.etcd.mirror.newer or "")
 
     # --- upgrades ---------------------------------------------------------------------------------------

@@ -198,11 +198,11 @@ class LeaseStatus(NamedTuple):
 
 def of_lease(etcd: EtcdMembership, now: Instant) -> LeaseStatus:
     """Take a snapshot of the session with etcd."""
-    expiry_s = etcd.lease_deadline_s
+    expiry_s, summary = etcd.lease_deadline_s, etcd.reported_status()
     return LeaseStatus(
-        summary=etcd.status(),
-        is_reachable=etcd.reachable,
-        since_s=etcd.state_since_s,
+        summary=summary,
+        is_reachable=summary.state == "connected",
+        since_s=etcd.failures.since_s,
         is_writable=not etcd.refusal,
         revision=etcd.revision,
         ttl_s=None if expiry_s is None else max(0.0, expiry_s - now.monotonic_s),

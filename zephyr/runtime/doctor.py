@@ -1,7 +1,7 @@
 """Preflight checks for `zephyr doctor`: would a node with these settings work here, and if not, what to change.
 
 Each check is a function that yields findings. It does what a node does at its start: binds the ports, chooses the
-address to announce, asks etcd for a lease, and looks up the seeds. A check changes nothing permanently.
+address to announce, tries etcd, and looks up the seeds. A check changes nothing permanently.
 """
 
 from __future__ import annotations
@@ -10,14 +10,14 @@ import asyncio
 import contextlib
 import ctypes
 import errno
-import random
 import resource
 import shutil
 import socket
 import sys
 import tempfile
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
-from dataclasses import replace
+from datetime import UTC, datetime
+from math import inf
 from pathlib import Path
 from typing import Any, Literal, NamedTuple
 
@@ -28,11 +28,10 @@ from zephyr.diagnosis.symptoms import unreached_members, unreached_words
 from zephyr.documents.cluster import NodeEntry
 from zephyr.documents.peers import passed_on
 from zephyr.errors import ConfigError
-from zephyr.etcd.choice import KnownRing
-from zephyr.etcd.client import EtcdClient, never_lagging
+from zephyr.etcd.reasons import next_step
+from zephyr.etcd.trial import EtcdTrial, try_etcd
 from zephyr.gossip.udp import RECEIVE_BUFFER_BYTES
 from zephyr.installation import HAS_LUA, IS_COMPILED, LUA_ADVICE
-from zephyr.protocol.events import EtcdCallFailed, EtcdEvent, GrantLease, LeaseGranted, RevokeLease
 from zephyr.runtime.client_security import (
     chain_problem,
     expiry_text,
@@ -46,10 +45,10 @@ from zephyr.runtime.memory_guard import needed_bytes
 from zephyr.runtime.tuning import FILES_BESIDE_CLIENTS
 from zephyr.system.addresses import announce, open_socket, passed_over, preferred
 from zephyr.system.cgroup import CONTAINER_SHARE, PROCESS_BYTES, process_limit_bytes
-from zephyr.system.clock import monotonic_s
 from zephyr.system.dns import Resolver, resolve_seeds
 from zephyr.system.errors import error_name
 from zephyr.system.state_folder import is_in_memory
+from zephyr.telemetry.causes import CERTIFICATE_DAYS
 
 CONNECT_MAX_S = 1.0
 """Longest wait for a connection to a seed."""
@@ -137,31 +136,26 @@ def _clock(_settings: Settings) -> Iterator[Finding]:
 async def _etcd(settings: Settings) -> AsyncIterator[Finding]:
     clusters: dict[int, str] = {}
     for endpoint in settings.etcd:
-        events: asyncio.Queue[EtcdEvent] = asyncio.Queue()
-        alone = replace(settings, etcd=(endpoint,), etcd_follow="on")
-        rng = random.Random()  # noqa: S311
-        client = EtcdClient(alone, b"", b"", events.put_nowait, rng, knowledge=KnownRing, is_lagging=never_lagging)
-        began_s = monotonic_s()
-        client.execute(GrantLease(settings.lease_ttl_s))
-        event = await events.get()
-        took_ms = (monotonic_s() - began_s) * 1000
-        if isinstance(event, LeaseGranted):
-            client.execute(RevokeLease(event.lease_id))
-            await events.get()
-            yield Finding("etcd", "ok", f"{endpoint} grants a lease, in {took_ms:.0f} ms")
-        elif isinstance(event, EtcdCallFailed):
-            advice = "start etcd, open its port for this machine, or correct --etcd; --etcd none runs on gossip alone"
-            if settings.etcd_tls:
-                advice = f"TLS is on: for a plain etcd, drop https://, --etcd-ca and --etcd-cert. Otherwise {advice}"
-            elif event.reason.endswith("connection closed"):
-                advice = f"if this etcd requires TLS, set --etcd-ca, --etcd-cert and --etcd-key. Otherwise {advice}"
-            yield Finding("etcd", "failed", event.reason, advice)
-        if client.endpoints.cluster_id:
-            clusters.setdefault(client.endpoints.cluster_id, endpoint)
-        await client.close()
+        trial = await try_etcd(settings, endpoint)
+        yield _of_etcd_trial(endpoint, trial)
+        if trial.cluster_id:
+            clusters.setdefault(trial.cluster_id, endpoint)
     if len(clusters) > 1:
         found = f"{' and '.join(clusters.values())} belong to different etcd clusters"
-        yield Finding("etcd", "failed", found, "remove the addresses of the other clusters from --etcd")
+        yield Finding("etcd", "failed", found, next_step(found))
+
+
+def _of_etcd_trial(endpoint: str, trial: EtcdTrial) -> Finding:
+    found = trial.failure or f"{endpoint} grants a lease, in {trial.grant_s * 1000:.0f} ms"
+    left_s = inf
+    if trial.expires is not None:
+        left_s = (trial.expires - datetime.now(UTC)).total_seconds()
+        found += f"; its certificate {'is valid until' if left_s > 0 else 'expired on'} {trial.expires:%F %H:%M} UTC"
+    if trial.failure:
+        return Finding("etcd", "failed", found, next_step(trial.failure, has_worked=False))
+    if left_s < CERTIFICATE_DAYS * 86400:
+        return Finding("etcd", "warning", found, "renew it: after that date, no node can connect to etcd again")
+    return Finding("etcd", "ok", found)
 
 
 async def _seeds(settings: Settings) -> AsyncIterator[Finding]:

@@ -128,7 +128,8 @@ def test_a_flush_is_refused_while_etcd_is_unavailable_and_unknown_when_it_fails_
     begun = cluster.submit("n1", FlushRequest(b"key-", stamp.version, 3.0))
     assert cluster.finish(begun).failure is Failure.UNKNOWN
     refused = cluster.submit("n1", FlushRequest(b"key-", stamp.version, 3.0))
-    assert (refused.failure, refused.detail) == (Failure.UNAVAILABLE, "etcd cannot be reached from here")
+    assert refused.failure is Failure.UNAVAILABLE
+    assert refused.detail.startswith("etcd cannot be reached from here: etcd is unreachable. Get etcd running")
     assert read_all(cluster, "n1") == []
 
 

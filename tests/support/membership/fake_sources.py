@@ -89,6 +89,9 @@ class Etcd:
         config = (SHAPE.replicas, SHAPE.virtual_nodes)
         self.registrations = {node_id: Registration(member(node_id), 1, 1, config) for node_id in ids}
 
+    def explain(self) -> str:
+        return "" if self.reachable else "etcd cannot be reached from here"
+
     @property
     def ring_version(self) -> RingVersion:
         return version_of(self.record)

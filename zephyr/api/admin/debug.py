@@ -22,6 +22,7 @@ from zephyr.compat import routes as old_routes
 from zephyr.documents.certificate import CertificateStub
 from zephyr.documents.info import CoreInfo
 from zephyr.documents.views import DataLoss, Loss, MemberRow, MemberVersions, RingSummary, UpgradeSummary, Views
+from zephyr.etcd.reasons import reason_of
 from zephyr.gossip.death_certificates import DeathCertificate, ReportedDeath
 from zephyr.installation import BUILD
 from zephyr.membership.upgrade import UpgradeStatus
@@ -141,6 +142,7 @@ def views_page(node: NodeView, lag_s: float | None, started: Instant, now: Insta
             "since_s": None if lease is None else _age_s(lease.since_s, started, now),
             "lease_ttl_s": None if ttl_s is None else round(ttl_s, 3),
             "reason": etcd.reason,
+            "reason_code": etcd.reason and reason_of(etcd.reason).code,
         },
         "gossip": {
             "health": status.gossip.health,

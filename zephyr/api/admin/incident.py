@@ -141,7 +141,7 @@ class _TimelineReader:
                 self._is_settled = "settled" in entry.facts
             case "ring-changed":
                 self._owners = list(entry.facts)
-            case "etcd-unreachable" if "starting" not in entry.facts:  # A starting node has lost nothing.
+            case "etcd-unreachable" if {"starting", "still"}.isdisjoint(entry.facts):  # Neither begins an outage.
                 self._outage = _Incident("etcd", began_unix_ms=at, last_began_unix_ms=at)
                 if self._ended_unix_ms is not None:
                     self._dead = {}

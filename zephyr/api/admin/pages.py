@@ -65,6 +65,7 @@ from zephyr.documents.notices import notice_codes
 from zephyr.documents.redaction import without_key_names
 from zephyr.documents.tokens import NodeTokens
 from zephyr.documents.views import Views
+from zephyr.etcd.reasons import explained
 from zephyr.gossip.death_certificates import ReportedDeath
 from zephyr.node.shutdown import ORDER_KEPT_S
 from zephyr.node.view import NodeView
@@ -521,7 +522,7 @@ class AdminEndpoints:
             until_s = monotonic_s() + ORDER_KEPT_S
             while (absence := node.full_stop) is None or not node.are_all_stopping:
                 if monotonic_s() >= until_s:
-                    reason = node.stop_objection(force=force) or "etcd has not confirmed it, and may still do so"
+                    reason = node.stop_objection(force=force) or _unconfirmed(node.view.etcd.reason)
                     raise RefusedError(errors.CANNOT_STOP, f"the full stop has not begun: {reason}")
                 await asyncio.sleep(STOP_LOOK_S)
         document = {"members": list(absence.ids), "hold": absence.hold, "warnings": warnings}
@@ -590,3 +591,7 @@ def _caller(request: web.Request) -> Caller:
 
 def _sees_keys(request: web.Request) -> bool:
     return _caller(request).token.role >= KEY_NAMES_ROLE
+
+
+def _unconfirmed(etcd_reason: str) -> str:
+    return "etcd has not confirmed it, and may still do so" + (etcd_reason and f"; {explained(etcd_reason)}")

@@ -34,6 +34,7 @@ export function milestones(events) {
     if (kind === "member-dead" || kind === "member-left") away.add(member);
     if (kind === "member-alive") away.delete(member);
     if (kind === "member-refuted") return away.delete(member) ? [{ ...entry, kind: "member-alive" }] : [];
+    if (kind === "etcd-unreachable" && away.has(null)) return []; // Only the reason has changed.
     if (kind === "etcd-unreachable") away.add(null);
     if (kind === "etcd-connected" && !away.delete(null)) return [];
     if (kind === "ring-changed" && !entry.after) return [];

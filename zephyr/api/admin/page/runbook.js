@@ -122,7 +122,7 @@ export const RUNBOOK = {
   "zephyretcdaway": [
     ["text", "Reads and writes work without etcd, and a restarted node can return. But flushes fail, no new node can join, and if a node dies now, its replicas are not replaced. The first command shows the error that a node gets. The second, on a node's machine, tests the connection with that node's settings:"],
     ["commands", "zephyr health --cluster\nzephyr doctor --config /etc/zephyr/zephyr.toml"],
-    ["text", "Start etcd, or repair the route to it. The nodes reconnect by themselves, and even refill an etcd that has lost its data. Until then, `zephyr views` counts every member as a disagreement. If an etcd machine is gone for good, replace it."],
+    ["text", "Both give the next step. After the repair, the nodes reconnect by themselves, and even refill an etcd that has lost its data. Until then, `zephyr views` counts every member as a disagreement. If an etcd machine is gone for good, replace it."],
   ],
   "zephyretcdreadonly": [
     ["text", "Requests work, but nodes cannot join, and dead ones are not replaced. Check whether etcd is full:"],
