@@ -7,6 +7,7 @@ a test whose child process starts etcd calls `require_etcd` itself. With CI=true
 from __future__ import annotations
 
 import asyncio
+import json
 import os
 import subprocess
 import tempfile
@@ -93,3 +94,33 @@ def revoke_behind_a_full_watch(etcd: EmbeddedEtcd, watched_key: bytes, lease: in
         revision = rpc_pb2_grpc.LeaseStub(channel).LeaseRevoke(rpc_pb2.LeaseRevokeRequest(ID=lease)).header.revision
         keys.Compact(rpc_pb2.CompactionRequest(revision=revision, physical=True))
     return revision
+
+
+@asynccontextmanager
+async def small_etcd() -> AsyncIterator[EmbeddedEtcd]:
+    """Run an etcd that is soon full."""
+    etcd = EmbeddedEtcd(arguments=("--quota-backend-bytes", str(2 << 20)))
+    try:
+        await etcd.start()
+        yield etcd
+    finally:
+        await etcd.close()
+
+
+@asynccontextmanager
+async def filled(etcd: EmbeddedEtcd) -> AsyncIterator[None]:
+    """Fill etcd as another program does, and repair it after the block as the runbook says."""
+    async with grpc.aio.insecure_channel(etcd.endpoint) as channel:
+
+        async def is_full() -> bool:
+            try:
+                await rpc_pb2_grpc.KVStub(channel).Put(rpc_pb2.PutRequest(key=b"/other", value=bytes(200_000)))
+            except grpc.aio.AioRpcError as error:
+                return "space exceeded" in error.details()
+            return False
+
+        await until(is_full)
+    yield
+    revision = json.loads(await etcdctl(etcd, "del", "/other", "-w", "json"))["header"]["revision"]
+    for words in (f"compaction --physical {revision}", "defrag", "alarm disarm"):
+        await etcdctl(etcd, *words.split())

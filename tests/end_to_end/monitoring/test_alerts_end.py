@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
-import json
 import os
 import re
 import resource
@@ -17,17 +16,15 @@ import socket
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
-import grpc
 import pytest
 import trustme
-from etcd3.etcdrpc import rpc_pb2, rpc_pb2_grpc
 
 from tests.support.processes.real_prometheus import FOLDER, UNIT_S
-from tests.support.real_etcd import etcdctl
+from tests.support.real_etcd import filled, small_etcd
 from tests.support.waiting import NEVER, WAIT_MAX_S, until
 from zephyr.chaos.values import incompressible
 from zephyr.config import parse_address
-from zephyr.local.etcd import EmbeddedEtcd, free_port
+from zephyr.local.etcd import free_port
 
 pytestmark = pytest.mark.timeout(600)
 
@@ -123,35 +120,6 @@ def paused(*nodes):
     finally:
         for node in nodes:
             node.signal(signal.SIGCONT)
-
-
-@contextlib.asynccontextmanager
-async def small_etcd():
-    etcd = EmbeddedEtcd(arguments=("--quota-backend-bytes", str(2 << 20)))
-    try:
-        await etcd.start()
-        yield etcd
-    finally:
-        await etcd.close()
-
-
-@contextlib.asynccontextmanager
-async def filled(etcd):
-    """Fill etcd as another program does, and repair it after the block as the runbook says."""
-    async with grpc.aio.insecure_channel(etcd.endpoint) as channel:
-
-        async def is_full():
-            try:
-                await rpc_pb2_grpc.KVStub(channel).Put(rpc_pb2.PutRequest(key=b"/other", value=bytes(200_000)))
-            except grpc.aio.AioRpcError as error:
-                return "space exceeded" in error.details()
-            return False
-
-        await until(is_full)
-    yield
-    revision = json.loads(await etcdctl(etcd, "del", "/other", "-w", "json"))["header"]["revision"]
-    for words in (f"compaction --physical {revision}", "defrag", "alarm disarm"):
-        await etcdctl(etcd, *words.split())
 
 
 def test_each_alert_is_raised_and_ended_here_or_has_a_reason_why_not():
