@@ -111,7 +111,7 @@ def of_requests(coordinator: Coordinator) -> RequestsStatus:
         unconfirmed=coordinator.replica.unconfirmed_count,
         other_ring=coordinator.replica.other_ring_count,
         refused_stamps=coordinator.replica.refused_stamp_count,
-        clock_skew_ms=coordinator.skew.ms,
+        clock_skew_ms=coordinator.skew.reported_ms,
         peer_latencies=latencies.totals(),
         peer_unanswered=latencies.unanswered(),
     )

@@ -220,7 +220,7 @@ CATALOGUE: dict[str, dict[str, MetricSpec]] = {
             "Time from a member's last heartbeat until this node declared it dead.", series_max=2
         ),
         "zephyr_clock_skew_seconds": _gauge(
-            "How far this node's clock is behind the median of its peers; negative if it is ahead."
+            "How far this node's clock is behind the median of its peers, as writes measure it; negative if ahead."
         ),
         "zephyr_refused_stamps": _counter(
             "Peer writes rejected because their version is too far ahead of this node's clock."
