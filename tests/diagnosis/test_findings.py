@@ -170,8 +170,8 @@ def test_errors_are_named_without_the_text_of_clients(error, found):
 @pytest.mark.parametrize(
     ("reason", "count", "step"),
     [
-        ("wrong-token", 51, "Give them a secret from the --tokens"),
-        ("unauthorized", 51, "Give them a secret from the --tokens"),
+        ("wrong-token", 51, "If they are meant to use this cluster, give them a secret"),
+        ("unauthorized", 51, "If they are meant to use this cluster, give them a secret"),
         ("tls-handshake", 51, "Let them trust the CA of --tls-cert"),
         ("wrong-token", 50, "Run `zephyr top --show errors`"),
     ],

@@ -56,7 +56,7 @@ def test_the_smaller_side_is_told_to_change_its_own_keyring():
         fail(documents, "n1", "authentication", member)
     [found] = documents.diagnosis().findings
     assert (found["severity"], found["nodes"]) == ("critical", ["n1"])
-    assert found["next_step"] == "Give n1 the same --gossip-keyring as the other nodes."
+    assert found["next_step"].startswith("If n1 is meant to share data with the other nodes, give it the same")
 
 
 def test_a_refusal_leaves_the_faults_of_other_members_alone():

@@ -11,7 +11,7 @@ from zephyr.documents.info import NEEDS_GROUP
 _OF_CLIENTS = {
     ("unauthorized", "wrong-token"): (
         "Clients are refused for a wrong, revoked or missing token",
-        "Give them a secret from the --tokens of the nodes. If you have revoked theirs too early, put its line back.",
+        "If they are meant to use this cluster, give them a secret from its --tokens. If not, leave them refused.",
     ),
     ("tls-handshake",): (
         "Clients fail in the TLS handshake",
@@ -34,7 +34,7 @@ def with_settings_named(survey: Survey, found: Finding) -> Finding:
     """Return the finding, whose next step now names the settings that may be at fault."""
     if found["code"] == "too-few-nodes" and len(survey.rows) == 1:  # In the wrong place, a node just finds no other.
         setting = "--join" if survey.own["etcd"]["state"] == "off" else "--cluster"
-        found["next_step"] += f" If other nodes are running, compare this one's --etcd and {setting} with theirs."
+        found["next_step"] += f" If this one is meant to join others, compare their --etcd and {setting}."
     elif found["code"] == "requests-refused":
         _name_client_settings(survey, found)
     return found

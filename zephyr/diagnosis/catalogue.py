@@ -19,6 +19,15 @@ _BY_REASON = OTHER.step
 """The step of a finding about etcd is that of its reason, in `zephyr.etcd.reasons`."""
 
 
+def admitting(step: str, otherwise: str, subject: str = "{nodes} [is/are]") -> str:
+    """Return a step that lets a node in, with both readings. A node of another cluster looks just like a new member."""
+    return f"If {subject} meant to share data with the other nodes, {step}. If not, {otherwise}."
+
+
+KEEP_APART = "copy no keyring, and give the newer of the two clusters another --cluster"
+FORGET_SEEDS = "remove each cluster's addresses from the --join of the other"
+
+
 class Kind(NamedTuple):
     """What findings of one code have in common. In a text, `{nodes}` names the members, and `[is/are]` agrees."""
 
@@ -48,7 +57,7 @@ KINDS = {
     "peer-refuses": Kind(
         "warning", "{nodes} [is/are] refused by the other nodes",
         "Requests through {nodes} fail, or use data that the other nodes never see. The network is not at fault.",
-        "Give {nodes} the same settings as the other nodes.",
+        admitting("give [it/them] the same settings", KEEP_APART),
         traits=_UNREACHED | Trait.TELLS_WHAT_FAILS | Trait.NOTICED, note="refused"),
     "wrong-address": Kind(
         "warning", "The other nodes do not find {nodes} at the address of [its/their] --advertise",
@@ -58,7 +67,8 @@ KINDS = {
     "seeds-unanswered": Kind(
         "warning", "{nodes} is alone: no seed in --join has ever answered",
         "If its cluster is running, this node serves other data, so keep clients away from it.",
-        "Check that --join names the gossip port (by default 7946) of a running node, and not its HTTP or peer port.",
+        "Check that --join names the gossip port (by default 7946) of a running node of its own cluster, and not the "
+        "HTTP or peer port.",
         traits=Trait.TELLS_WHAT_FAILS | Trait.NOTICED),
     "cut-off": Kind(
         "critical", "Network partition: {nodes} [is/are] cut off from the other nodes",
@@ -121,7 +131,8 @@ KINDS = {
     "unreliable-node": Kind(
         "warning", "{nodes} [is/are] losing packets",
         "Some requests are slow, and a few may time out.",
-        "Check the network interface and links of {nodes}. Until then, `zephyr drain {id}` moves its keys away.",
+        "Check the network interface and links of {nodes}. Until then, `zephyr drain {id}` moves its keys away, if "
+        "enough other nodes have room for them.",
         "ZephyrMemberFlaps",
         traits=Trait.NETWORK | Trait.CAN_FAIL_REQUESTS | Trait.TELLS_WHAT_FAILS | Trait.NOTICED,
         note="lossy or stalling"),
@@ -176,7 +187,8 @@ KINDS = {
         traits=Trait.NOTICED),
     "too-few-nodes": Kind(
         "warning", "The cluster has fewer nodes than --replicas",
-        "Each key lacks a copy.", "Start more nodes, or lower --replicas.", "ZephyrTooFewNodes",
+        "Each key lacks a copy.", "Start more nodes. Lower --replicas only if fewer copies are enough.",
+        "ZephyrTooFewNodes",
         traits=Trait.BLAMELESS, explained_by=(Trait.OUT_OF_REACH, "node-stopped")),
     "views-disagree": Kind(
         "warning", "The cluster does not agree on the state of {nodes}",
@@ -214,7 +226,8 @@ KINDS = {
     "node-too-small": Kind(
         "warning", "{nodes} [has/have] too little memory",
         "Many keys of {nodes} have fewer copies, so they survive fewer failures.",
-        "Restart {nodes} with as much --memory as the other nodes have, or with a lower --weight.",
+        "Restart {nodes} with as much --memory as the other nodes have, if the machine has that much, or else with a "
+        "lower --weight. Stop only one node at a time.",
         traits=Trait.NOTICED, note="too little memory"),
     "thrashing": Kind(
         "warning", "The cache has too little memory: entries are evicted before they are read",
@@ -249,15 +262,15 @@ KINDS = {
         traits=Trait.NOTICED),
     "stranger-refused": Kind(
         "info", "Packets from outside the cluster are refused", "The sender cannot join, or read any key.",
-        "If the sender is meant to join, give it the settings of the other nodes."),
+        admitting("give it their settings", FORGET_SEEDS, "the sender is")),
     "security-unfinished": Kind(
         "info", "A change of keys, tokens or certificates is unfinished",
         "The protection is not yet as intended.",
-        "Give all nodes the same valid --gossip-keyring and --tokens, then take the next step of the change. "
-        "`zephyr health --cluster` says what is left."),
+        "Repair any file that the evidence calls invalid. Then go on with the change, in the order of "
+        "docs/security.md: a step that comes too early locks nodes or clients out."),
     "upgrade-unfinished": Kind(
         "info", "An upgrade is unfinished", "The features of the new release are not available yet.",
-        "Once all nodes run the new release, run `zephyr upgrade finish`."),
+        "Once all nodes run the new release, and you will not roll back, run `zephyr upgrade finish`."),
     "zone-too-small": Kind(
         "info", "The zone of {nodes} is too small",
         "Entries may be evicted early.", "Give the zones equal weight, or give {nodes} more --memory."),

@@ -11,7 +11,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 
 from zephyr.config import Settings, flag, format_setting
-from zephyr.diagnosis.catalogue import KINDS, Cause, finding
+from zephyr.diagnosis.catalogue import FORGET_SEEDS, KINDS, Cause, admitting, finding
 from zephyr.diagnosis.survey import Survey, listed
 from zephyr.documents.cluster import Finding
 from zephyr.protocol.model import NodeId
@@ -77,7 +77,7 @@ def of_differences(survey: Survey) -> Iterator[Cause]:
     if "--etcd" in differing:
         found = _finding(survey, {"--etcd": differing.pop("--etcd")})
         found["severity"] = "warning"
-        found["next_step"] = "Give all nodes the same --etcd."
+        found["next_step"] = admitting("give all nodes the same --etcd", FORGET_SEEDS, "the node that differs is")
         yield Cause(found, [member for member, row in survey.rows.items() if not row["in_ring"]])
     if differing:
         yield Cause(_finding(survey, differing))

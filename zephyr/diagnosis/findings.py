@@ -44,7 +44,8 @@ def diagnose(survey: Survey) -> Diagnosis:
     faults = sorted((cause.finding for cause in causes), key=rank)
     noticed = [found["summary"] for found in faults if has_trait(found["code"], Trait.NOTICED) and not found["past"]]
     symptoms = Symptoms(survey, name=str)
-    findings = [with_settings_named(survey, found) for found in (*faults, *_of_unexplained(survey, causes))]
+    explanations = _Explanations(survey, causes)
+    findings = [with_settings_named(survey, found) for found in (*faults, *_of_unexplained(survey, explanations))]
     findings = ranked(survey, with_outage(survey, findings, outlook))
     for found in findings:
         found["impact"] = impact_of(survey, found, outlook)
@@ -52,8 +53,8 @@ def diagnose(survey: Survey) -> Diagnosis:
         findings[0]["impact"] += f" {SPLIT_BRAIN}"
     return Diagnosis(
         findings=findings,
-        problems=[symptom.text for symptom in symptoms.problems()],
-        notices=[*(symptom.text for symptom in symptoms.notices()), *noticed],
+        problems=[explanations.sentence(symptom) for symptom in symptoms.problems()],
+        notices=[*map(explanations.sentence, symptoms.notices()), *noticed],
     )
 
 
@@ -70,19 +71,31 @@ def _causes(survey: Survey) -> list[Cause]:
     return [*causes, *of_clocks(survey), *of_requests(survey), *of_losses(survey)]
 
 
-def _of_unexplained(survey: Survey, causes: Sequence[Cause]) -> Iterator[Finding]:
+class _Explanations:
+    """Tells which symptoms the causes explain."""
+
+    def __init__(self, survey: Survey, causes: Sequence[Cause]) -> None:
+        self._codes = {cause.finding["code"] for cause in causes if not cause.finding["past"]}
+        self._codes |= {"node-restarting"} if survey.restarting else set()  # That finding is made from a symptom.
+        self._affected = {member for cause in causes for member in cause.affected}
+
+    def cover(self, symptom: Symptom) -> bool:
+        """Return whether a cause explains a symptom that has a code."""
+        is_of_a_fault = has_trait(symptom.code, Trait.OF_A_MEMBER) and self._affected.issuperset(symptom.nodes)
+        return is_of_a_fault or any(explains(code, symptom.code) for code in self._codes)
+
+    def sentence(self, symptom: Symptom) -> str:
+        """Return a symptom's text, with its advice unless a cause explains it."""
+        return symptom.text if not symptom.advice or self.cover(symptom) else symptom.text + symptom.advice
+
+
+def _of_unexplained(survey: Survey, explanations: _Explanations) -> Iterator[Finding]:
     """Yield one finding for each kind of symptom that no cause explains."""
-    codes = {cause.finding["code"] for cause in causes if not cause.finding["past"]}
-    codes |= {"node-restarting"} if survey.restarting else set()  # It is made from a symptom below.
-    affected = {member for cause in causes for member in cause.affected}
     symptoms = Symptoms(survey, survey.name)
     problems = list(symptoms.problems())
     by_code: defaultdict[str, list[Symptom]] = defaultdict(list)
     for symptom in (*problems, *symptoms.notices()):
-        if not symptom.code:
-            continue
-        is_of_a_fault = has_trait(symptom.code, Trait.OF_A_MEMBER) and affected.issuperset(symptom.nodes)
-        if not is_of_a_fault and not any(explains(code, symptom.code) for code in codes):
+        if symptom.code and not explanations.cover(symptom):
             by_code[symptom.code].append(symptom)
     for code, alike in by_code.items():
         evidence = (each.evidence or each.text for each in alike)

@@ -20,7 +20,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from zephyr.diagnosis.catalogue import KINDS, Cause, finding
+from zephyr.diagnosis.catalogue import FORGET_SEEDS, KEEP_APART, KINDS, Cause, admitting, finding
 from zephyr.diagnosis.survey import Survey, is_member, listed
 from zephyr.diagnosis.vacancies import PRESENT_S, vacancies
 from zephyr.documents.setup import FailedContact
@@ -37,24 +37,28 @@ class _Mismatch(NamedTuple):
     next_step: str
 
 
-_KEYRING = _Mismatch("--gossip-keyring differs", "Give {nodes} the same --gossip-keyring as the other nodes.")
+_KEYRING = _Mismatch("--gossip-keyring differs", admitting("give [it/them] the same --gossip-keyring", KEEP_APART))
 _KEYRING_OR_NAME = _Mismatch(
-    "--gossip-keyring or --cluster differs", "Give {nodes} the same --gossip-keyring and --cluster as the other nodes."
+    "--gossip-keyring or --cluster differs",
+    admitting("give [it/them] the same --gossip-keyring and --cluster", f"{FORGET_SEEDS}, {KEEP_APART}"),
 )
 _REFUSALS: dict[str | None, tuple[_Mismatch, str]] = {
     "encrypted": (_KEYRING, "uses a key, and {observer} does not"),
     "plaintext": (_KEYRING, "uses no key, and {observer} requires one"),
     "authentication": (_KEYRING_OR_NAME, "does not use the same key as {observer}, or not for the same cluster"),
     "foreign-cluster": (
-        _Mismatch("--cluster differs", "Give {nodes} the same --cluster as the other nodes."),
+        _Mismatch("--cluster differs", admitting("give [it/them] the same --cluster", FORGET_SEEDS)),
         "has another cluster name than {observer}",
     ),
     "foreign-id": (
-        _Mismatch("--etcd or --join leads to another cluster", "Give {nodes} the --etcd and --join of this cluster."),
+        _Mismatch(
+            "--etcd or --join leads to another cluster",
+            admitting("give [it/them] the same --etcd and --join", FORGET_SEEDS),
+        ),
         "is not in the cluster of {observer}, but in one of the same name",
     ),
     "version": (
-        _Mismatch("their releases are too far apart", "Run the release of the other nodes on {nodes}."),
+        _Mismatch("their releases are too far apart", admitting("run the same release on [it/them]", KEEP_APART)),
         "has no protocol version in common with {observer}",
     ),
 }

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator
 
-from zephyr.diagnosis.catalogue import KINDS, Cause, finding
+from zephyr.diagnosis.catalogue import KINDS, Cause, admitting, finding
 from zephyr.diagnosis.survey import Survey
 from zephyr.documents.setup import ContactCause
 from zephyr.protocol.model import NodeId
@@ -33,9 +33,10 @@ def of_seeds(survey: Survey) -> Iterator[Cause]:
     contacts = survey.infos[own_id]["setup"]["contacts"]
     if any(contact["is_seed"] and contact["cause"] == "hung-up" for contact in contacts):
         summary = "{nodes} is alone: its seeds refuse it, probably for another --gossip-keyring or --cluster"
-        next_step = (
-            "Give {nodes} the same --gossip-keyring and --cluster as its seeds. "
-            "If it has them, check that --join names their gossip port (by default 7946)."
+        next_step = admitting(
+            "give it the same --gossip-keyring and --cluster as its seeds, and check that --join names their gossip "
+            "port (by default 7946)",
+            "copy no keyring, and correct its --join",
         )
     evidence = (text[:1].upper() + text[1:] for text in seeds)
     found = finding(survey, "seeds-unanswered", [own_id], evidence, summary=summary, next_step=next_step)

@@ -19,7 +19,7 @@ from zephyr.diagnosis.zones import overloaded
 from zephyr.documents.cluster import NodeEntry
 from zephyr.documents.info import Info
 from zephyr.documents.views import MemberRow
-from zephyr.etcd.reasons import next_step, reason_of
+from zephyr.etcd.reasons import SILENT_ADDRESS_ADVICE, next_step, reason_of
 from zephyr.protocol.model import VERDICT_AGREED, VERDICT_RESTARTING, NodeId
 from zephyr.ring.ring import RingMember
 
@@ -42,6 +42,8 @@ class Symptom(NamedTuple):
     """What a finding shows in place of a text that explains internal rules."""
     step: str = ""
     """The next step of its finding, where that depends on the symptom."""
+    advice: str = ""
+    """The end of the sentence, which is left out while a finding explains the symptom: that has the better step."""
 
 
 class Symptoms:
@@ -146,7 +148,7 @@ class Symptoms:
         for member, others in unreached_members(self._survey).items():
             if address := self._survey.rows[member].get("peer"):
                 text = f"{self._some(others)}{unreached_words(self._name(member))}, {address}"
-                yield Symptom("views-disagree", [member], f"{text}: correct its --advertise, or open that port", text)
+                yield Symptom("views-disagree", [member], text, advice=": correct its --advertise, or open that port")
 
     def _of_nodes(self, ids: Iterable[NodeId]) -> Iterator[Symptom]:
         survey = self._survey
@@ -187,7 +189,9 @@ class Symptoms:
             if not text.startswith(RETIRED_NOTICE):
                 is_refusal = code == "etcd-address-silent" and reason_of(text).names_a_cause
                 step = next_step(text) if is_refusal else ""
-                yield Symptom(code, [member] if member else ids, f"{self._all(ids)}: {text}", step=step)
+                advice = SILENT_ADDRESS_ADVICE if text.endswith(SILENT_ADDRESS_ADVICE) else ""
+                said = f"{self._all(ids)}: {text.removesuffix(advice)}"
+                yield Symptom(code, [member] if member else ids, said, step=step, advice="" if step else advice)
 
     def _of_keyrings(self) -> Iterator[Symptom]:
         """Yield the remaining steps of enabling peer encryption or rotating a key. There are none without a keyring."""

@@ -25,6 +25,7 @@ from urllib.parse import urlsplit
 from zephyr.config import Settings, is_loopback
 from zephyr.documents.notices import notice
 from zephyr.etcd.choice import NAMELESS, KnownRing, StoredRing, choose, named
+from zephyr.etcd.reasons import SILENT_ADDRESS_ADVICE
 from zephyr.text.readers import format_address
 
 LEARNED_MAX = 32
@@ -80,8 +81,7 @@ class Endpoints:
     def notices(self) -> list[str]:
         """Return a line for each configured address that is silent. A new process knows no others."""
         silent = sorted(problem for address, problem in self._problems.items() if address not in self._named)
-        advice = "if that lasts, correct --etcd before a restart"
-        return [notice("etcd-address-silent", f"--etcd names {problem}; {advice}") for problem in silent]
+        return [notice("etcd-address-silent", f"--etcd names {item}{SILENT_ADDRESS_ADVICE}") for item in silent]
 
     def disagreements(self) -> list[str]:
         """Return a line for each configured address at which another cluster answers."""

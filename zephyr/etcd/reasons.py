@@ -31,6 +31,8 @@ class EtcdReason(NamedTuple):
 DOWN = "etcd is down or unreachable"
 """The headline of all reasons that say nothing about the settings. They often follow each other in one outage."""
 AT_START = "not asked yet"
+SILENT_ADDRESS_ADVICE = "; if that lasts, correct --etcd before a restart"
+"""The end of a node's notice about one address."""
 _REPAIR = "Get etcd running, or repair the network to it. Nodes reconnect by themselves."
 _CORRECT = "If etcd is running, correct --etcd. A new cluster can also do without etcd, with --etcd none on all nodes."
 

@@ -25,8 +25,8 @@ pytestmark = [pytest.mark.nightly, pytest.mark.timeout(300)]
 SECRET = "the-secret-of-the-operator"  # noqa: S105
 NAMED_MAX_S = 120.0
 """The runbook promises 45 s on a quiet machine."""
-STEADY_S = 8.0
-"""Longer than the pause between two attempts of a node that is alone."""
+STEADY_S = 20.0
+"""Twice the TTL of a lease, and longer than the pause between two attempts of a node that is alone."""
 TRACED = f"00-{'1' * 32}-{'2' * 16}-01"
 LINES_MAX = 2
 """As in the page's banner.js."""
@@ -96,15 +96,21 @@ class Trial:
         node.start(*(f"{flag(name)}={value.format(free=free_address(), **places)}" for name, value in given.items()))
 
     async def wait_until_named(self, *nodes):
-        """Wait until the first screens of these nodes are right, and have stayed so for `STEADY_S`."""
-        pages, wrong_s = {}, time.monotonic()
+        """Wait until the first screens of these nodes are right, and have stayed so for `STEADY_S`.
+
+        Once a headline that names the mistake has appeared, it must not change.
+        """
+        pages, headlines, wrong_s = {}, {}, time.monotonic()
 
         async def is_steady():
             nonlocal wrong_s
             await asyncio.sleep(1)
             previous_s, wrong_s = wrong_s, time.monotonic()  # That holds if a request fails.
             for node in nodes:
-                pages[node.id] = await self.cluster.json(node, "/debug/cluster")
+                page = pages[node.id] = await self.cluster.json(node, "/debug/cluster")
+                if node.id in headlines or (self._is_right(page) and self._is_headline_due(page)):
+                    headline = page["overview"]["summary"]
+                    assert headlines.setdefault(node.id, headline) == headline, node.id
             if all(map(self._is_right, pages.values())):
                 wrong_s = previous_s
             return time.monotonic() - wrong_s > STEADY_S
@@ -114,6 +120,10 @@ class Trial:
         finally:
             for node_id, page in pages.items():
                 print(f"{node_id}, {page['overview']['status']}: {first_screen(page)}")  # noqa: T201
+
+    def _is_headline_due(self, page):
+        """Return False for the green headline beside a notice, while the third node has yet to join."""
+        return self.mistake.outcome != "notice" or page["overview"]["nodes_up"] == len(self.cluster.nodes)
 
     def _is_right(self, page):
         outcome = self.mistake.outcome

@@ -180,9 +180,11 @@ export const RUNBOOK = {
     ["text", "Replace the file with a renewed one. The node reloads it without a restart."],
   ],
   "peer-refuses": [
-    ["text", "The network works, but the two sides have different keys or belong to different clusters. Compare the settings on a machine of each side, and correct the one that the finding names:"],
+    ["text", "The network works, but the two sides have different keys or belong to different clusters. First find out whether n5 belongs here, because with your keyring it would serve your keys. Compare the settings on a machine of each side:"],
     ["commands", "zephyr config show --config /etc/zephyr/zephyr.toml"],
-    ["text", "A corrected keyring takes effect without a restart. If you were rotating a key, go back to the last step that all nodes had completed. If n5 is not running at all, a node of another cluster has taken its address."],
+    ["item", "If it belongs here, correct the setting that the finding names. A keyring needs no restart. If you were rotating a key, go back to the last step that all nodes had completed."],
+    ["item", "If it belongs to another cluster, give the newer cluster another `--cluster`, and keep their `--join` lists apart."],
+    ["item", "If n5 is not running at all, a node of another cluster has taken its address."],
   ],
   "stranger-refused": [
     ["text", "The cluster is not affected. If a sender is a new node of yours, give it the `--gossip-keyring` and `--cluster` of the others. Otherwise, another cluster probably still has one of your addresses in its `--join`."],
