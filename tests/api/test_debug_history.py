@@ -23,14 +23,15 @@ def test_a_step_has_the_growth_of_the_counters_without_admin_requests():
     counts, store = RequestCounts(), SimpleNamespace(evictions=7, bytes_used=100)
     history = LoadHistory(counts)
     counts.observe(GET, 200, 5.0)
-    history.sample(store, at(10))
+    history.sample(store, at(10), cpu_s=1.0)
+    counts.handshakes = 2
     counts.observe(GET, 200, 0.0009, count=3)
     counts.observe(PAGE, 200, 0.5)
     counts.hits, counts.misses, store.evictions = 2, 1, 11
-    history.sample(store, at(13))
+    history.sample(store, at(13), cpu_s=1.5)
     assert history.recent() == [
         {"until_unix_ms": 13_000, "seconds": 3, "requests": 3, "hits": 2, "misses": 1, "evictions": 4, "bytes": 100,
-         "failures": 0, "refusals": 0, "durations": {"0.001": 3}}
+         "failures": 0, "refusals": 0, "cpu_s": 0.5, "handshakes": 2, "durations": {"0.001": 3}}
     ]  # fmt: skip
 
 

@@ -36,3 +36,19 @@ def system_backlog():
 )
 def test_tls_connections_take_at_most_a_quarter_of_the_container(values, system_mib, expected):
     assert tuning.with_tls_memory(Settings(id="n1", **values), system_mib * MIB).connections_max == expected
+
+
+@pytest.mark.parametrize(
+    ("values", "files", "limit", "origin"),
+    [
+        ({}, 1 << 20, 10_000, ("setting", None)),
+        ({}, 256, 128, ("open-files", 10_000)),
+        (TLS, 256, 128, ("open-files", 10_000)),
+        (TLS, 1 << 20, 3276, ("tls-memory", None)),
+        ({**TLS, "connections_max": 5000}, 1 << 20, 3276, ("tls-memory", 5000)),
+    ],
+)
+def test_a_node_remembers_what_has_set_its_limit_of_connections(monkeypatch, values, files, limit, origin):
+    monkeypatch.setattr(tuning.resource, "getrlimit", lambda _kind: (files, files))
+    settings, found = tuning.with_connection_limit(Settings(id="n1", **values), 512 * MIB)
+    assert (settings.connections_max, found) == (limit, origin)

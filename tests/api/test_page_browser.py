@@ -15,6 +15,7 @@ from tests.support.api.page_documents import (
     Backend,
     answer,
     cluster,
+    diagnosed,
     expect,
     info,
     member,
@@ -138,6 +139,20 @@ async def test_a_reader_turns_pages_follows_a_prefix_and_is_told_of_the_sample(b
         await expect(names).to_have_text([f"job:{number}" for number in range(45, 60)])
         await browse(page, "job:*")
         await expect(page.locator(".listing")).to_contain_text("leave out the *")
+        assert seen.complaints == []
+
+
+@pytest.mark.parametrize("width", [390, 1280])
+async def test_the_step_for_too_little_memory_leads_to_the_prefixes_and_their_ttls(browsing, width):
+    async with browsing(width) as (page, seen, backend):
+        backend.served.node.put(b"leak:1", b"v")
+        short = info("n1", copies_left_out=9)
+        backend.pages["/debug/cluster"] = diagnosed(cluster(answer(views("n1", member("n1")), short)))
+        for _ in range(2):
+            await answered(page, page.get_by_role("link", name="/debug#prefixes").first.click())
+            await expect(page.locator(".prefixes tbody tr")).to_have_text([re.compile(r"leak:.+100 %\s*$", re.DOTALL)])
+            await expect(page.locator(".prefixes table")).to_be_in_viewport()
+        assert await page.evaluate("document.documentElement.scrollWidth") <= width
         assert seen.complaints == []
 
 

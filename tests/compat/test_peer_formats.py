@@ -288,6 +288,7 @@ VERSION_10 = {
         op.PullRanges(SLOT.to_bytes(8) + bytes(12), b"", has_room=True, lists_all=False, wants_grades=True),
         op.RangePage(b"", 2, bytes(16), b"", False, bytes([proof_of(COMPLETE, 3), proof_of(SAVED, 7)]), LOSS),
     ),
+    "sample with TTLs": (op.SampleKeys(0, b"", 0, ("n1",), 256), op.Sampled(7, 2, (PrefixSum(b"ey:", 5, 900, 300),))),
     "null array": (
         op.ForwardUpdate(KEY, "commands", (), msgpack.packb(POPS), b"", None, 0, None, 1500),
         op.UpdateOutcome("", "", None, VERSION, False, 2, 3, (), pack_reply([NULL_ARRAY, [0, 1.5]])),
@@ -334,6 +335,10 @@ def test_each_cluster_version_has_a_file_with_its_own_cases():
     for version in range(1, CLUSTER_VERSION_MAX + 1):
         golden = json.loads(Path(__file__).with_name(f"peer_version_{version}.json").read_text())
         assert golden.keys() == BY_VERSION[version].keys()
+
+
+def test_a_sum_of_a_sample_may_grow():
+    assert op.Sampled.decode((7, 2, ((b"ey:", 5, 900, 300, b"later"),))).sums == (PrefixSum(b"ey:", 5, 900, 300),)
 
 
 def test_fields_of_a_later_release_are_skipped():

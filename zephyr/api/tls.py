@@ -191,6 +191,9 @@ class TlsLayer:
         self._send_pending()
         if self._state == "handshake" and engine.is_established:
             self._leave_handshake("open")
+            metrics = connection.all.commands.metrics
+            metrics.requests.handshakes += 1
+            metrics.users.note_handshake(connection.caller.address)
         reading_s = connection.backlog.reading_s
         if plaintext:
             connection.data_received(plaintext, len(data))

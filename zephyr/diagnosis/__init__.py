@@ -16,6 +16,7 @@
     outage      which finding is the cause of failures, and what each one says about requests
     load        the requests of the last seconds, in total and at each node
     memory      a cache that thrashes, and nodes that are too small
+    resources   what uses the connections and the CPU
     losses      the reports of lost data
     catalogue   the codes, with their meaning for applications and their next steps
     traits      what sets a kind of finding apart

@@ -15,6 +15,10 @@ from zephyr.protocol.model import NodeId
 EVIDENCE_MAX = 6
 _BY_NUMBER = re.compile(r"\[(\w+)/(\w+)\]")
 _PORTS = "by default UDP and TCP 7946, and TCP 7846"
+_MORE_MEMORY = (
+    "First see which prefixes fill the memory, and how much of them has no TTL, at `/debug#prefixes`. "
+    "If all of that is needed, raise --memory, or add nodes."
+)
 _BY_REASON = OTHER.step
 """The step of a finding about etcd is that of its reason, in `zephyr.etcd.reasons`."""
 
@@ -231,7 +235,7 @@ KINDS = {
         traits=Trait.NOTICED, note="too little memory"),
     "thrashing": Kind(
         "warning", "The cache has too little memory: entries are evicted before they are read",
-        "Many reads miss.", "Raise --memory, or add nodes.", "ZephyrMemoryFarTooSmall",
+        "Many reads miss.", _MORE_MEMORY, "ZephyrMemoryFarTooSmall",
         traits=Trait.NOTICED, note="evicts early"),
     "memory-short": Kind(
         "warning", "{nodes} [is/are] near the memory limit of the container or machine",
@@ -239,15 +243,26 @@ KINDS = {
         "Lower --memory, or raise the limit.", "ZephyrMemoryLimitNear"),
     "limit-near": Kind(
         "warning", "{nodes} [is/are] near a limit",
-        "Requests or connections may soon be refused.", "Raise that limit, or add nodes.", "ZephyrBoundNear",
+        "Requests or connections may soon be refused.",
+        "Find what uses it before you raise it: `zephyr top --show slow` lists slow and large requests by client.",
+        "ZephyrBoundNear",
         traits=Trait.TELLS_WHAT_FAILS),
     "certificate-expires": Kind(
         "warning", "A certificate of {nodes} expires soon",
         "Connections fail once it has expired.", "Replace its file.", "ZephyrCertificateExpires"),
     "copies-left-out": Kind(
         "info", "{nodes} had no memory for some copies",
-        "Another failure may lose those keys.", "Raise --memory, or add nodes.", "ZephyrMemoryFarTooSmall",
+        "Another failure may lose those keys.", _MORE_MEMORY, "ZephyrMemoryFarTooSmall",
         explained_by=("node-too-small",)),
+    "many-handshakes": Kind(
+        "info", "{nodes} [spends/spend] CPU time on a TLS handshake for most requests",
+        "Each such request costs several times as much as one on an open connection.",
+        "Let the client keep its connections open, with one pool or session for all its requests.",
+        traits=Trait.NOTICED),
+    "hot-key": Kind(
+        "info", "One hot key keeps {nodes} busy", "More nodes would not help, because a key keeps its few owners.",
+        "Find the key with `zephyr top`. If it is mostly read, give its clients a near cache. Otherwise split it.",
+        traits=Trait.NOTICED),
     "busy": Kind(
         "info", "{nodes} [is/are] responding slowly",
         "Some requests take longer.", "Run `zephyr top --show slow`, and check the CPU load.", "ZephyrSlow",
@@ -259,6 +274,11 @@ KINDS = {
     "setting-unusable": Kind(
         "info", "An address in a setting of {nodes} leads to the wrong place",
         "The node serves without that address for now.", "Correct the address, or start what should listen there.",
+        traits=Trait.NOTICED),
+    "setting-overridden": Kind(
+        "info", "{nodes} [takes/take] fewer connections than --connections-max",
+        "At the lower limit, idle connections are closed, and then new ones are refused.",
+        "Raise the limit that the evidence names, or lower --connections-max.", "ZephyrBoundNear",
         traits=Trait.NOTICED),
     "stranger-refused": Kind(
         "info", "Packets from outside the cluster are refused", "The sender cannot join, or read any key.",

@@ -18,6 +18,7 @@ from zephyr.diagnosis.outlook import request_outlook
 from zephyr.diagnosis.ranking import rank, ranked
 from zephyr.diagnosis.refusals import of_refusals
 from zephyr.diagnosis.requests import of_requests
+from zephyr.diagnosis.resources import of_cpu_users, of_overridden_limits, with_connection_users
 from zephyr.diagnosis.seeds import of_seeds, of_unusable_settings
 from zephyr.diagnosis.services import of_clocks, of_etcd
 from zephyr.diagnosis.split_brain import WARNING as SPLIT_BRAIN
@@ -45,7 +46,8 @@ def diagnose(survey: Survey) -> Diagnosis:
     noticed = [found["summary"] for found in faults if has_trait(found["code"], Trait.NOTICED) and not found["past"]]
     symptoms = Symptoms(survey, name=str)
     explanations = _Explanations(survey, causes)
-    findings = [with_settings_named(survey, found) for found in (*faults, *_of_unexplained(survey, explanations))]
+    findings = [*faults, *(with_connection_users(survey, found) for found in _of_unexplained(survey, explanations))]
+    findings = [with_settings_named(survey, found) for found in findings]
     findings = ranked(survey, with_outage(survey, findings, outlook))
     for found in findings:
         found["impact"] = impact_of(survey, found, outlook)
@@ -68,6 +70,7 @@ def _causes(survey: Survey) -> list[Cause]:
     is_cut_off = any(found["code"] == "cut-off" for found in current)
     causes += (cause for cause in of_etcd(survey) if cause.finding["nodes"] or not is_cut_off)
     causes += (*of_small_nodes(survey), *of_thrashing(survey), *of_differences(survey), *of_unusable_settings(survey))
+    causes += (*of_overridden_limits(survey), *of_cpu_users(survey))
     return [*causes, *of_clocks(survey), *of_requests(survey), *of_losses(survey)]
 
 

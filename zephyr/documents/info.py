@@ -1,6 +1,6 @@
 """`/info`: what one process is, holds and serves. `/debug/history` has more samples of its load."""
 
-from typing import NotRequired, TypedDict
+from typing import Literal, NotRequired, TypeAlias, TypedDict
 
 from zephyr.documents.fields import Id, Reported
 from zephyr.documents.setup import SetupState
@@ -9,6 +9,7 @@ ABOVE_VALUE_MAX = "value above --value-max"
 """A `summary` of errors on which the diagnosis relies, also in the documents of older releases."""
 NEEDS_GROUP = "needs one hash tag and database 16"
 """Another one, for the refusals that a group would mend."""
+ConnectionLimitSource: TypeAlias = Literal["setting", "open-files", "tls-memory"]
 
 
 class LoadCounts(TypedDict):
@@ -30,6 +31,9 @@ class LoadStep(LoadCounts):
     refusals: Reported[int]
     """Errors that are the client's own, such as a wrong token or an unknown command."""
     bytes: Reported[int]
+    cpu_s: Reported[float]
+    handshakes: Reported[int]
+    """Completed TLS handshakes with clients."""
     durations: dict[str, int]
 
 
@@ -159,6 +163,21 @@ class SecurityInfo(TypedDict):
     security: SecurityState
 
 
+class ConnectionUse(TypedDict):
+    """The connections of clients."""
+
+    open: Reported[int]
+    limit: Reported[int]
+    limited_by: Reported[ConnectionLimitSource]
+    overridden: int | None
+    """The `--connections-max` that the node could not follow."""
+    largest_client: str | None
+    """The host with the most connections. Null unless the limit is near."""
+    largest_client_open: Reported[int]
+    handshaking_client: str | None
+    """The host with most of the latest TLS handshakes."""
+
+
 class NoticeCode(TypedDict):
     """The finding to which one of the `notices` belongs."""
 
@@ -215,6 +234,8 @@ class CoreInfo(TypedDict):
     tracking: Tracking
     durations: dict[str, int]
     hot_keys: dict[str, float]
+    hot_key_ratio: Reported[float]
+    """The share of the first of them, which the role `monitor` may see too."""
 
 
 class Info(CoreInfo, ClientStats, SecurityInfo):
@@ -224,6 +245,7 @@ class Info(CoreInfo, ClientStats, SecurityInfo):
     notices: list[str]
     notice_codes: list[NoticeCode]
     setup: SetupState
+    connections: ConnectionUse
     incident: Incident
     redis_port: NotRequired[int | None]
     recent: list[LoadStep]

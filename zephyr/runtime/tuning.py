@@ -10,6 +10,7 @@ from dataclasses import replace
 import structlog
 
 from zephyr.config import Settings
+from zephyr.telemetry.connection_use import LimitOrigin
 
 FILES_BESIDE_CLIENTS = 2048
 """File descriptors for all other uses than clients' connections: peers in both directions, etcd, and the process
@@ -23,6 +24,20 @@ COLLECT_AFTER = 20_000
 often finds nothing. With CPython's default of 700, the collector would run several times in one batch."""
 
 log: structlog.stdlib.BoundLogger = structlog.get_logger("zephyr")
+
+
+def with_connection_limit(settings: Settings, system_bytes: int) -> tuple[Settings, LimitOrigin]:
+    """Return settings with no more clients than this process has files and memory for, and what has set their number.
+
+    To fit the default to a container's memory is routine, and so overrides nothing.
+    """
+    fitted = with_tls_memory(settings, system_bytes)
+    allowed, asked = with_files(fitted), settings.connections_max
+    if allowed is not fitted:
+        return allowed, LimitOrigin("open-files", asked)
+    if fitted is not settings:
+        return fitted, LimitOrigin("tls-memory", None if asked == Settings().connections_max else asked)
+    return settings, LimitOrigin()
 
 
 def with_files(settings: Settings) -> Settings:

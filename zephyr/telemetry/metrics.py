@@ -41,6 +41,7 @@ from zephyr.resources.limits import BUFFERS
 from zephyr.store.removals import CAUSES
 from zephyr.system.cgroup import process_limit_bytes
 from zephyr.telemetry.causes import causes
+from zephyr.telemetry.connection_use import ConnectionUsers
 from zephyr.telemetry.request_counts import DURATION_BOUNDS_S, OPERATIONS, RequestCounts
 from zephyr.tracking.readers import REASONS
 from zephyr.tracking.tracker import TrackingStatus
@@ -117,6 +118,7 @@ CATALOGUE: dict[str, dict[str, MetricSpec]] = {
         "zephyr_plaintext_connections": _gauge("Open client connections without TLS."),
         "zephyr_access_denied": _counter("Requests refused for their token, role or host.", "cause", series_max=5),
         "zephyr_client_secret_files_unusable": _gauge("Token or TLS files that are invalid, and so not in use."),
+        "zephyr_tls_handshakes": _counter("Completed TLS handshakes with clients."),
         "zephyr_connections_closed": _counter(
             "Client connections closed by this node, by cause.", "cause", series_max=26
         ),
@@ -356,6 +358,7 @@ class Metrics(Collector):
         self.ledger = ledger
         self.connections: Callable[[], int] | None = None
         """Returns the number of clients' open connections."""
+        self.users = ConnectionUsers()
         self.requests = RequestCounts()
         self.connections_closed: Counter[str] = Counter()
         """Clients' connections that this node closed, by cause."""
@@ -457,6 +460,7 @@ def _requests(counts: RequestCounts) -> Iterator[tuple[str, Value]]:
     )
     yield "zephyr_request_duration_seconds", {name: (buckets, sum_s) for name, buckets, sum_s in counts.durations()}
     yield "zephyr_request_errors", dict.fromkeys(FAILED_REASONS, 0) | counts.error_stats.by_reason()
+    yield "zephyr_tls_handshakes", counts.handshakes
     yield "zephyr_hits", counts.hits
     yield "zephyr_misses", counts.misses
     yield "zephyr_misses_by_cause", counts.by_cause()

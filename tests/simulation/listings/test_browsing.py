@@ -16,7 +16,7 @@ from zephyr.chaos.values import incompressible
 from zephyr.config import SLOTS
 from zephyr.node.view import NodeView
 from zephyr.protocol.limits import PREVIEW_ITEMS_MAX
-from zephyr.protocol.model import FlushRequest, InspectRequest, ReadRequest, WriteRequest
+from zephyr.protocol.model import FlushRequest, InspectRequest, PrefixSum, ReadRequest, Sample, WriteRequest
 from zephyr.protocol.peer import Operation
 from zephyr.replication.queries import sampling, scan_part
 from zephyr.ring.slots import key_slot
@@ -223,6 +223,20 @@ async def test_a_bounded_sample_finds_the_shares_despite_a_hash_tag_and_one_larg
     assert [(row["prefix"], row["keys"]) for row in other["prefixes"]] == [("other%3A", 500)]
     assert await browsing.names(database=3, prefix="other:49") == [b"other:49", *(b"other:49%d" % n for n in range(10))]
     assert await browsing.string(b"other:1") == 404
+
+
+async def test_each_prefix_has_its_share_of_memory_without_a_ttl(cluster):
+    plant(cluster, [b"leak:1", b"leak:2", b"mixed:1"])
+    plant(cluster, [b"session:1", b"mixed:2"], expires_unix_ms=cluster.instant().unix_ms + 60_000)
+    cluster.ask("n1", block(hset(FIELDS, b"large:1")), wait_s=0.3)
+    shares = {row["prefix"]: row["no_ttl_share"] for row in (await Browsing(cluster).get("prefixes"))["prefixes"]}
+    assert shares == pytest.approx({"leak%3A": 1, "large%3A": 1, "mixed%3A": 0.5, "session%3A": 0}, abs=0.2)
+
+
+def test_the_sums_of_an_earlier_release_tell_nothing_about_ttls():
+    sums = PrefixSum(b"old:", 1, 100), PrefixSum(b"both:", 1, 900), PrefixSum(b"both:", 1, 100, 50)
+    rows = browser._prefixes_page(b"", [Sample(sums, SLOTS)])["prefixes"]
+    assert [row["no_ttl_share"] for row in rows] == [0.5, None]
 
 
 @pytest.mark.nightly

@@ -180,9 +180,13 @@ def _prefixes_page(prefix: bytes, samples: list[Sample]) -> Json:
             errors.FAILURES[Failure.UNAVAILABLE], "the owners of all slots are absent or still catching up"
         )
     keys, size_bytes = Counter[bytes](), Counter[bytes]()
+    told_bytes, no_ttl_bytes = Counter[bytes](), Counter[bytes]()
     for found in (found for sample in samples for found in sample.sums):
         keys[found.segment] += found.keys
         size_bytes[found.segment] += found.size_bytes
+        if found.no_ttl_bytes is not None:  # The members that tell stand for those of earlier releases.
+            told_bytes[found.segment] += found.size_bytes
+            no_ttl_bytes[found.segment] += found.no_ttl_bytes
 
     def estimate(some_keys: int, some_bytes: int) -> Json:
         return {"keys": round(some_keys * SLOTS / slots), "memory_bytes": round(some_bytes * SLOTS / slots)}
@@ -192,11 +196,17 @@ def _prefixes_page(prefix: bytes, samples: list[Sample]) -> Json:
     def share(segment: bytes) -> float:
         return max(keys[segment] / max(1, all_keys), size_bytes[segment] / max(1, all_bytes))
 
+    def row(segment: bytes) -> Json:
+        told = told_bytes[segment]
+        no_ttl_share = round(min(1.0, no_ttl_bytes[segment] / told), 3) if told else None
+        sums = estimate(keys[segment], size_bytes[segment])
+        return {"prefix": key_text(prefix + segment), **sums, "no_ttl_share": no_ttl_share}
+
     largest = nlargest(PREFIXES_MAX, filter(None, size_bytes), key=share)
     largest.sort(key=lambda segment: -size_bytes[segment])
     return {
         **estimate(all_keys, all_bytes),
         "sampled": sum(sample.picked for sample in samples),
         "slots": slots,
-        "prefixes": [{"prefix": key_text(prefix + item), **estimate(keys[item], size_bytes[item])} for item in largest],
+        "prefixes": [row(segment) for segment in largest],
     }

@@ -109,6 +109,7 @@ def info_page(node: NodeView, counts: RequestCounts, pid: int, started: Instant,
         },
         "durations": counts.by_duration(),
         "hot_keys": {_hot_key_text(key): round(share, 3) for key, share in store.hot_keys[:HOT_KEYS]},
+        "hot_key_ratio": round(store.hot_keys[0][1], 3) if store.hot_keys else 0.0,
     }
 
 

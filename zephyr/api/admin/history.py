@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import gc
 import json
+import time
 from collections import deque
 from collections.abc import Callable
 from typing import NamedTuple
@@ -38,6 +39,8 @@ class _CounterReading(NamedTuple):
     failures: int
     refusals: int
     durations: dict[str, int]
+    cpu_s: float
+    handshakes: int
 
 
 class LoadHistory:
@@ -83,10 +86,10 @@ class LoadHistory:
         """Sample until cancelled."""
         while True:
             moment = now()
-            self.sample(node.store_usage(), moment)
+            self.sample(node.store_usage(), moment, time.process_time())
             await asyncio.sleep(seconds_to_next_step(moment))
 
-    def sample(self, store: StoreUsage, now: Instant) -> None:
+    def sample(self, store: StoreUsage, now: Instant, cpu_s: float = 0.0) -> None:
         """End a sample, and begin the next. A sample covers more than `STEP_S` if the event loop was blocked."""
         counts, last = self._counts, self._last
         failures = refusals = 0
@@ -96,8 +99,9 @@ class LoadHistory:
             else:
                 refusals += row.count
         reading = _CounterReading(
-            now.monotonic_s, counts.hits, counts.misses, store.evictions, failures, refusals, counts.by_duration()
-        )
+            now.monotonic_s, counts.hits, counts.misses, store.evictions, failures, refusals, counts.by_duration(),
+            cpu_s, counts.handshakes,
+        )  # fmt: skip
         self._last = reading
         self._causes.append(counts.by_cause())
         if last is None:
@@ -117,6 +121,8 @@ class LoadHistory:
                 "misses": reading.misses - last.misses,
                 "evictions": reading.evictions - last.evictions,
                 "bytes": store.bytes_used,
+                "cpu_s": round(reading.cpu_s - last.cpu_s, 3),
+                "handshakes": reading.handshakes - last.handshakes,
                 "durations": durations,
             }
         )

@@ -312,6 +312,7 @@ class AdminEndpoints:
         problems, of_disk = self.disk.status()
         page["state_file"] |= {"problems": problems, "notices": of_disk}
         events = node.timeline().entries
+        open_count = self.metrics.connections() if self.metrics.connections else 0
         notices = [
             *self.host.notices(),
             *of_load(self.history.steps),
@@ -325,6 +326,7 @@ class AdminEndpoints:
             "notices": notices,
             "notice_codes": notice_codes([*notices, *of_disk]),
             "setup": self.host.setup_status(),
+            "connections": self.metrics.users.status(open_count, self.settings.connections_max),
             "incident": latest_incident(events),
             **client_stats_fields(self.metrics.requests.error_stats, self.slow_log, monotonic_s()),
             "redis_port": self.host.redis_port(),

@@ -501,7 +501,9 @@ def _schemas() -> dict[str, Json]:
             browsed, length=int | None,
             items=[{"type": "object", "additionalProperties": _object(text=str, size_bytes=int)}],
         ),
-        "Prefixes": _object(estimate, sampled=int, slots=int, prefixes=[_object(estimate, prefix=_Key)]),
+        "Prefixes": _object(
+            estimate, sampled=int, slots=int, prefixes=[_object(estimate, prefix=_Key, no_ttl_share=float | None)]
+        ),
         "Timeline": _object(events=[
             _object(**{name: get_type_hints(TimelineEntry)[name] for name in TIMELINE_FIELDS}, sequence=int)
         ]),

@@ -25,9 +25,9 @@ from zephyr.protocol.operations import Refusal, Sampled, SampleKeys
 from zephyr.replication.jobs import JobContext
 from zephyr.replication.queries.coverage import CoverageQuery, ring_refusal
 from zephyr.ring.slots import key_slot
-from zephyr.store.group import live_cells
+from zephyr.store.group import cell_expires_unix_ms, live_cells
 from zephyr.store.large.head import is_head
-from zephyr.store.record import record_is_tombstone
+from zephyr.store.record import record_expires_unix_ms, record_is_tombstone
 from zephyr.store.store import Store
 from zephyr.store.tree import TreeNode
 
@@ -110,7 +110,8 @@ class _Sums:
             if is_group(key):
                 self._add_group(key, weight)
             elif record := self._value(key):
-                self._add(key_name(key), weight, 0 if is_head(record) else weight * store.values.size(key, record))
+                size_bytes = 0 if is_head(record) else weight * store.values.size(key, record)
+                self._add(key_name(key), weight, size_bytes, record_expires_unix_ms(record))
         return count
 
     def _add_group(self, key: Key, weight: int) -> None:
@@ -126,7 +127,9 @@ class _Sums:
         for number in range(count):
             alike = names[number * len(names) // count : (number + 1) * len(names) // count]
             size_bytes = sum(map(len, alike)) + sum(map(len, map(cells.__getitem__, alike)))
-            self._add(alike[len(alike) // 2], weight * len(alike), memory_bytes * size_bytes // packed_bytes)
+            name = alike[len(alike) // 2]
+            share_bytes = memory_bytes * size_bytes // packed_bytes
+            self._add(name, weight * len(alike), share_bytes, cell_expires_unix_ms(cells[name]))
 
     def add_large_collections(self, slots: set[int]) -> None:
         """Estimate the memory of the large collections in some slots."""
@@ -135,7 +138,7 @@ class _Sums:
             if is_head(record := self._value(key)):
                 sizes[key] = self._store.values.size(key, record)
         for key, size_bytes in _picked_by_size(sizes).items():
-            self._add(key_name(key), 0, size_bytes)
+            self._add(key_name(key), 0, size_bytes, record_expires_unix_ms(self._value(key)))
 
     def _value(self, key: Key) -> bytes:
         """Return the live record of a key that the sample is about. Otherwise, return empty bytes."""
@@ -144,15 +147,17 @@ class _Sums:
         record = self._store.peek(key_slot(key), key, self._unix_ms)
         return b"" if record is None or record_is_tombstone(record) else record
 
-    def _add(self, name: bytes, keys: int, size_bytes: int) -> None:
+    def _add(self, name: bytes, keys: int, size_bytes: int, expires_unix_ms: int) -> None:
         start = len(self._request.prefix)
         match = _SEGMENT.match(name, start, start + SAMPLE_SEGMENT_BYTES_MAX)
         segment = b"" if match is None else match.group()
         if segment not in self.by_segment and len(self.by_segment) >= 2 * SAMPLE_KEYS_MAX - 1:
             segment = b""  # Groups can have more segments than a reply. These keys count only in the sums.
-        found = self.by_segment.setdefault(segment, PrefixSum(segment, 0, 0))
+        found = self.by_segment.setdefault(segment, PrefixSum(segment, 0, 0, 0))
         found.keys += keys
         found.size_bytes += size_bytes
+        if not expires_unix_ms:
+            found.no_ttl_bytes = (found.no_ttl_bytes or 0) + size_bytes
 
 
 def _picked_by_size(sizes: dict[Key, int]) -> dict[Key, int]:

@@ -53,13 +53,19 @@ export class KeyBrowser {
     );
   }
 
+  /** Take a sample of all keys, as the link of a finding asks. */
+  async showPrefixes() {
+    await this.#narrow("", this.#database);
+    requestAnimationFrame(() => document.querySelector(".browser .prefixes")?.scrollIntoView({ block: "nearest" }));
+  }
+
   #submit(event) {
     event.preventDefault();
     const form = new FormData(event.target);
     const text = form.get("prefix");
     // A prefix from the sample may have bytes that the field shows only in their encoded form.
     const isKept = this.#prefix !== null && text === readableKey(this.#prefix);
-    this.#browse(isKept ? this.#prefix : encodeURIComponent(text.toWellFormed()), form.get("database"));
+    void this.#browse(isKept ? this.#prefix : encodeURIComponent(text.toWellFormed()), form.get("database"));
   }
 
   #narrow(prefix, database) {
@@ -67,13 +73,13 @@ export class KeyBrowser {
     elements.prefix.value = readableKey(prefix);
     elements.database.value = database;
     elements.prefix.focus();
-    this.#browse(prefix, database);
+    return this.#browse(prefix, database);
   }
 
   #browse(prefix, database) {
     [this.#prefix, this.#database] = [prefix, database];
     this.#turnTo([""]);
-    void this.#sample.ask((signal) => this.#link.get(`/debug/prefixes?${this.#selection}`, signal));
+    return this.#sample.ask((signal) => this.#link.get(`/debug/prefixes?${this.#selection}`, signal));
   }
 
   get #selection() {

@@ -3,6 +3,7 @@
 import { html, nothing } from "./vendor/lit-html.js";
 import { SIGNS, fact, spoken, withFlags } from "./parts.js";
 import { RUNBOOK } from "./runbook.js";
+import { sectionLink } from "./sections.js";
 import { dated, visible } from "./words.js";
 
 /** The look of each severity, and of the statuses "degraded" and "healthy". */
@@ -72,7 +73,14 @@ function runbookBlock([kind, content]) {
 export function prose(text) {
   return visible(text)
     .split(/`([^`]+)`/)
-    .map((part, index) => (index % 2 ? html`<code>${part}</code>` : unbroken(part)));
+    .map((part, index) => (index % 2 ? code(part) : unbroken(part)));
+}
+
+/** An address within this page is a link. */
+function code(text) {
+  const [, id] = /^\/debug#([a-z]+)$/.exec(text) ?? [];
+  const shown = html`<code>${text}</code>`;
+  return id ? sectionLink(id, shown) : shown;
 }
 
 /** Names and flags do not break at their hyphens. */

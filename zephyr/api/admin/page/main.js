@@ -82,7 +82,7 @@ function draw() {
     keyBrowser.draw(root.querySelector(".browser-holder"), known.keyCounts);
     if (!isLaidOut && link.gathered !== null && link.ring !== null) {
       isLaidOut = true;
-      revealSection();
+      followAddress();
     }
   });
 }
@@ -158,13 +158,21 @@ function linkState() {
   return link.isFollowing ? ["calm", "live"] : ["watch", "polling"];
 }
 
+/** `#prefixes` is a question to the key browser. It leaves the address, so that its link can be followed again. */
+function followAddress() {
+  const asksPrefixes = isLaidOut && location.hash === "#prefixes";
+  if (asksPrefixes) history.replaceState(null, "", "#keys");
+  revealSection();
+  if (asksPrefixes) void keyBrowser.showPrefixes();
+}
+
 function togglePause() {
   chosen.isPaused = !chosen.isPaused;
   draw();
 }
 
 document.addEventListener("visibilitychange", () => (document.hidden ? link.stop() : link.start()));
-addEventListener("hashchange", revealSection);
+addEventListener("hashchange", followAddress);
 addEventListener("resize", draw);
 setInterval(draw, TICK_MS);
 if (!document.hidden) link.start();

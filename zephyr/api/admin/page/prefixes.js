@@ -34,7 +34,7 @@ function table(sample, narrow) {
   if (!named.length) return nothing;
   const rest = (name) => Math.max(0, named.reduce((left, row) => left - row[name], sample[name]));
   const others = { keys: rest("keys"), memory_bytes: rest("memory_bytes") };
-  const line = (name, { keys, memory_bytes: memoryBytes }) =>
+  const line = (name, { keys, memory_bytes: memoryBytes, no_ttl_share: noTtlShare = null }) =>
     html`<tr>
       <th scope="row">${name}</th>
       <td class="number share">
@@ -45,6 +45,7 @@ function table(sample, narrow) {
       </td>
       <td class="number">${size(memoryBytes)}</td>
       <td class="number">${keys ? rough(keys) : "few"}</td>
+      <td class="number">${noTtlShare === null ? nothing : share(noTtlShare)}</td>
     </tr>`;
   const button = ({ prefix }) =>
     html`<button type="button" class="plain" @click=${() => narrow(prefix)}>${keyName(prefix)}</button>`;
@@ -54,6 +55,7 @@ function table(sample, narrow) {
     <thead>
       <tr>
         ${head("Prefix")} ${head("Share", "number")} ${head("Memory", "number")} ${head("Keys", "number")}
+        ${head("No TTL", "number")}
       </tr>
     </thead>
     <tbody>

@@ -57,7 +57,7 @@ export const RUNBOOK = {
   "zephyrslow": [
     ["text", "Too many requests take longer than 100 ms. Compare the nodes' `P99` and `Lag`, and see which requests are listed as slow:"],
     ["commands", "zephyr top"],
-    ["text", "If one node is slow, stop whatever else uses its CPU, or move its keys away with `zephyr drain n5`. If all are slow, add nodes. Grafana's Node dashboard shows each node's event loop lag and peer latency over time."],
+    ["text", "First rule out a hot key and needless handshakes. If one node is slow, stop whatever else uses its CPU, or move its keys away with `zephyr drain n5`. If all are slow, add nodes. Grafana's Node dashboard shows each node's event loop lag and peer latency over time."],
     ["text", "If your values are so large that 100 ms is normal, raise the alert's threshold (`le=\"0.1\"`) in `rules.yml`."],
   ],
   "zephyrrequestsrefused": [
@@ -112,7 +112,7 @@ export const RUNBOOK = {
   "zephyrmemoryfartoosmall": [
     ["text", "Many reads miss. If copies were left out, another failure may also lose those keys. Check how many misses are due to evictions:"],
     ["commands", "zephyr top"],
-    ["text", "Raise `--memory` or add nodes. If you write much more than you read, shorter TTLs help too."],
+    ["text", "Then open `/debug#prefixes`, which needs the role `read`. A large prefix without TTLs is often a leak: give its keys a TTL, and flush it. If all the data is needed, raise `--memory` or add nodes."],
     ["text", "The alert judges one node's reads, and the finding those of the whole cluster. If only the alert fires, a client may be looking up keys that nobody writes, and more memory would not help."],
   ],
   "node-too-small": [
@@ -156,8 +156,14 @@ export const RUNBOOK = {
   ],
   "zephyrlooplags": [
     ["text", "A node does its work on one core, so every request to it waits for as long as its event loop lags. Look at the node's CPU use, with `top` on its machine or on Grafana's Node dashboard."],
-    ["item", "Near 100%, the node is overloaded. Spread your clients evenly over the nodes, or add nodes."],
+    ["item", "Near 100%, the node is overloaded. Unless one key or client is the cause, spread your clients evenly over the nodes, or add nodes."],
     ["item", "Well below 100%, it is not getting the CPU time that it asks for. Raise its container's CPU limit, or move other work off the machine."],
+  ],
+  "hot-key": [
+    ["text", "More nodes do not relieve a hot key. `zephyr top` names it, if you have the role `read`. Give its readers a near cache, or split it into several keys."],
+  ],
+  "many-handshakes": [
+    ["text", "The finding has the client's address. Let that client, or the proxy at that address, keep its connections open."],
   ],
   "zephyrmemorylimitnear": [
     ["text", "The node evicts entries early, and the kernel may soon kill it. Its process needs more memory than `--memory`, which limits only the stored data. This says how much it needs, and how much it may have:"],
@@ -167,7 +173,7 @@ export const RUNBOOK = {
   "zephyrboundnear": [
     ["text", "The node has used over 90% of one of its limits. At the limit, requests wait and then get 429, and new connections get 503. The finding names the limit, and this metric shows how full each one is:"],
     ["commands", "curl -s URL_OF_N5/metrics | grep ^zephyr_saturation_ratio"],
-    ["item", "`connections`: find the clients that leak connections, or raise `--connections-max`."],
+    ["item", "`connections`: check whether the largest client, which the finding names, leaks them. The finding also says what has set the limit: `--connections-max`, the limit of open files, or the container's memory with TLS."],
     ["item", "`requests`: requests are queueing. If this node's CPU use is near 100% or its event loop lags, it lacks CPU time. Otherwise it waits for another node that is slow."],
     ["item", "`peers`: another node takes this one's calls too slowly. Find it by its peer latency on Grafana's Node dashboard."],
     ["item", "`bodies`: too many large values are arriving at once. Raise `--memory`, on which this limit depends."],

@@ -1,0 +1,72 @@
+"""Before more of a resource is advised, the finding says what uses it."""
+
+import pytest
+
+from tests.support.api.surveys import Documents
+from zephyr.documents.notices import notice_codes
+from zephyr.documents.redaction import without_key_names
+from zephyr.telemetry.causes import causes
+from zephyr.telemetry.connection_use import ConnectionUsers, LimitOrigin
+
+
+def with_connections(count, origin):
+    documents, users = Documents(3), ConnectionUsers()
+    users.origin = origin
+    users.addresses = lambda: ["10.0.0.2:1", "", *(f"[fd00::7]:{port}" for port in range(count - 2))]
+    notices = list(causes({"zephyr_saturation_ratio": {"connections": count / 128}}, 0))
+    documents.infos["n2"].update(
+        connections=users.status(count, 128), notices=notices, notice_codes=notice_codes(notices)
+    )
+    return documents
+
+
+@pytest.mark.parametrize(
+    ("source", "words"), [("setting", "--connections-max"), ("open-files", "open files"), ("tls-memory", "memory")]
+)
+def test_a_limit_of_connections_comes_with_its_use_its_source_and_the_largest_client(source, words):
+    [found] = with_connections(120, LimitOrigin(source)).diagnosis().findings
+    [evidence] = found["evidence"]
+    assert (found["code"], found["summary"]) == ("limit-near", "n2 is near its limit of connections")
+    assert all(part in evidence for part in ("120 of 128", words, "fd00::7, has 118"))
+    assert found["next_step"].index("fd00::7") < found["next_step"].index(words)
+    assert ("--connections-max" in found["next_step"]) == (source == "setting")
+
+
+def test_a_node_of_an_earlier_release_is_still_near_a_limit():
+    documents = with_connections(120, LimitOrigin())
+    del documents.infos["n2"]["connections"]
+    assert documents.found() == ["limit-near n2"]
+
+
+def test_an_overridden_setting_is_a_notice_before_any_client_comes():
+    diagnosis = with_connections(2, LimitOrigin("open-files", 10_000)).diagnosis()
+    [found] = diagnosis.findings
+    assert (found["code"], found["severity"], diagnosis.problems) == ("setting-overridden", "info", [])
+    assert "128 connections instead of 10000" in found["evidence"][0]
+    assert diagnosis.notices == [found["summary"]]
+
+
+@pytest.mark.parametrize(
+    ("cpu_s", "requests", "handshakes", "hot_share", "codes"),
+    [
+        (1.8, 1000, 1000, 0.0, ["many-handshakes"]),
+        (1.8, 1000, 1000, 0.9, ["many-handshakes"]),
+        (1.8, 9000, 100, 0.9, ["hot-key"]),
+        (1.8, 9000, 100, 0.2, []),
+        (1.8, 0, 0, 0.9, []),
+        (0.2, 100, 100, 0.9, []),
+    ],
+)
+def test_what_takes_the_cpu_is_named_only_where_it_is_the_cause(cpu_s, requests, handshakes, hot_share, codes):
+    documents = Documents(3)
+    step = {"seconds": 2.0, "cpu_s": cpu_s, "requests": requests, "handshakes": handshakes}
+    documents.infos["n2"].update(
+        recent=[step], hot_key_ratio=hot_share, hot_keys={"secret": hot_share},
+        connections={"handshaking_client": "10.0.0.7"},
+    )  # fmt: skip
+    diagnosis = documents.diagnosis(sees_keys=True)
+    assert [found["code"] for found in diagnosis.findings] == codes
+    assert "secret" not in str(diagnosis)
+    assert ("10.0.0.7" in str(diagnosis)) == ("many-handshakes" in codes)
+    documents.infos["n2"] = without_key_names(documents.infos["n2"])
+    assert documents.diagnosis() == diagnosis

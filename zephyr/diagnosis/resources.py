@@ -1,0 +1,124 @@
+"""Says what uses a node's connections and its CPU, before anyone is advised to add more.
+
+The findings name no key, because the role `monitor` reads them. Clients appear by their address.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from zephyr.diagnosis.catalogue import Cause, finding
+from zephyr.diagnosis.load import total_load
+from zephyr.diagnosis.survey import Survey
+from zephyr.documents.cluster import Finding
+from zephyr.documents.info import ConnectionLimitSource, ConnectionUse, Info
+from zephyr.protocol.model import NodeId
+
+CPU_SHARE = 0.5
+"""From this share of a core on, it matters what a node spends its time on."""
+HOT_SHARE = 0.5
+HANDSHAKE_SHARE = 0.5
+"""Handshakes for each request. One costs several times as much as a request."""
+EVENTS_MIN_PER_S = 20
+"""Fewer requests or handshakes do not explain a lack of CPU time."""
+_NEAR_ITS_CONNECTIONS = "of its limit for connections"
+"""The end of a node's notice."""
+
+
+class _Source(NamedTuple):
+    words: str
+    how_to_raise: str
+
+
+_SOURCES: dict[ConnectionLimitSource | None, _Source] = {
+    "setting": _Source("--connections-max", "raise --connections-max"),
+    "open-files": _Source("its limit of open files", "raise the limit of open files (`ulimit -n`, or LimitNOFILE=)"),
+    "tls-memory": _Source("the memory that TLS may take", "raise the memory limit of the container"),
+}
+
+
+# --- connections ------------------------------------------------------------------------------------------
+
+
+def of_overridden_limits(survey: Survey) -> Iterator[Cause]:
+    """Yield a notice if nodes take fewer connections than their setting asks for."""
+    uses = {node: use for node, use in _connection_uses(survey).items() if use["overridden"]}
+    if uses:
+        evidence = (
+            f"{survey.name(node)} takes {use['limit']} connections instead of {use['overridden']}, because of "
+            f"{_SOURCES[use['limited_by']].words}"
+            for node, use in uses.items()
+        )
+        step = f"If clients need that many, {_ways_to_raise(uses)}. Otherwise lower --connections-max."
+        yield Cause(finding(survey, "setting-overridden", uses, evidence, next_step=step))
+
+
+def with_connection_users(survey: Survey, found: Finding) -> Finding:
+    """Return a finding on connections with their use, the source of their limit, and the largest client."""
+    if found["code"] != "limit-near":
+        return found
+    uses = {
+        node: use
+        for node, use in _connection_uses(survey).items()
+        if use["largest_client"] and any(text.endswith(_NEAR_ITS_CONNECTIONS) for text in survey.infos[node]["notices"])
+    }
+    if not uses:
+        return found
+    evidence = [
+        f"{survey.name(node)} has {use['open']} of {use['limit']} connections, as set by "
+        f"{_SOURCES[use['limited_by']].words}. The largest client, {use['largest_client']}, has "
+        f"{use['largest_client_open']}"
+        for node, use in uses.items()
+    ]
+    evidence += (text for text in found["evidence"] if _NEAR_ITS_CONNECTIONS not in text)
+    largest = max(uses.values(), key=lambda use: use["largest_client_open"] or 0)["largest_client"]
+    summary = "{nodes} [is/are] near [its/their] limit of connections" if uses.keys() == set(found["nodes"]) else ""
+    step = f"Check whether the client at {largest} leaks connections. If all are needed, {_ways_to_raise(uses)}."
+    return finding(survey, "limit-near", found["nodes"], evidence, summary=summary, next_step=step)
+
+
+def _connection_uses(survey: Survey) -> dict[NodeId, ConnectionUse]:
+    """Releases up to 0.9.0 report none."""
+    uses = {node: info["connections"] for node, info in survey.infos.items()}
+    return {node: use for node, use in uses.items() if use["limited_by"] in _SOURCES}
+
+
+def _ways_to_raise(uses: dict[NodeId, ConnectionUse]) -> str:
+    return ", and ".join(dict.fromkeys(_SOURCES[use["limited_by"]].how_to_raise for use in uses.values()))
+
+
+# --- CPU --------------------------------------------------------------------------------------------------
+
+
+def of_cpu_users(survey: Survey) -> Iterator[Cause]:
+    """Yield the notices for the two loads that more nodes do not relieve, or only at a high price."""
+    hot: dict[NodeId, str] = {}
+    shaking: dict[NodeId, str] = {}
+    for node, info in survey.infos.items():
+        steps = info["recent"]
+        seconds = sum(step["seconds"] or 0 for step in steps)
+        if seconds < 1 or not _is_short_of_cpu(info, sum(step["cpu_s"] or 0 for step in steps) / seconds):
+            continue
+        requests = sum(step["requests"] or 0 for step in steps) / seconds
+        handshakes = sum(step["handshakes"] or 0 for step in steps) / seconds
+        if handshakes >= max(EVENTS_MIN_PER_S, HANDSHAKE_SHARE * requests):
+            shaking[node] = (
+                f"{survey.name(node)} makes {handshakes:.0f} TLS handshakes for {requests:.0f} requests each second, "
+                f"most often with {info['connections']['handshaking_client']}"
+            )
+        elif (share := info["hot_key_ratio"] or 0) >= HOT_SHARE and _has_requests(survey):
+            hot[node] = f"One key gets {share:.0%} of the reads and writes of {survey.name(node)}"
+    for code, evidence in (("many-handshakes", shaking), ("hot-key", hot)):
+        if evidence:
+            yield Cause(finding(survey, code, evidence, evidence.values()))
+
+
+def _is_short_of_cpu(info: Info, cpu_share: float) -> bool:
+    """Judge by slowness too, because a throttled container gets little CPU time."""
+    return cpu_share >= CPU_SHARE or any(item["code"] == "busy" for item in info["notice_codes"])
+
+
+def _has_requests(survey: Survey) -> bool:
+    """Return whether the cluster has a load. A key's share stays after its load has ended."""
+    return (total_load(survey)["requests_per_s"] or 0) >= EVENTS_MIN_PER_S
