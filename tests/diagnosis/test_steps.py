@@ -85,3 +85,25 @@ def test_a_mode_that_is_left_to_change_does_not_get_the_advice_for_keyrings():
     documents.infos["n1"]["security"] = {"notices": ["plaintext is still accepted: --tls-mode is optional"]}
     [found] = documents.diagnosis().findings
     assert "--gossip-keyring" not in found["next_step"]
+    documents.infos["n1"]["security"]["tokens"] = 2
+    assert "--tokens" in documents.diagnosis().findings[0]["next_step"]
+
+
+@pytest.mark.parametrize("cause", _REFUSALS)
+def test_the_headline_of_a_lone_node_stays_when_it_learns_why_its_seeds_refuse_it(cause):
+    contacts = [contact("hung-up", is_seed=True)]
+    documents = with_setup(1, unanswered_seeds=["a"], contacts=contacts)
+    [before] = documents.diagnosis().findings
+    contacts.append(contact(cause, is_incoming=True))
+    [after] = documents.diagnosis().findings
+    assert (before["code"], after["code"], after["summary"]) == ("seeds-unanswered", "peer-refuses", before["summary"])
+    assert _REFUSALS[cause][0].headline in after["evidence"][0]
+
+
+def test_a_node_that_uses_etcd_unlike_the_others_stays_the_headline_when_they_refuse_its_ring():
+    documents = with_and_without_etcd()
+    for node in documents.ids:
+        documents.views[node]["upgrade"] = {"cluster_id": node}
+    documents.infos["n1"]["setup"]["contacts"] = [contact("foreign-id", member="n2")]
+    documents.sees("n1", "n2", disconnected_s=30).sees("n2", "n1", disconnected_s=30)
+    assert documents.found() == ["settings-differ"]

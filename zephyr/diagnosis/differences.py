@@ -78,9 +78,19 @@ def of_differences(survey: Survey) -> Iterator[Cause]:
         found = _finding(survey, {"--etcd": differing.pop("--etcd")})
         found["severity"] = "warning"
         found["next_step"] = admitting("give all nodes the same --etcd", FORGET_SEEDS, "the node that differs is")
-        yield Cause(found, [member for member, row in survey.rows.items() if not row["in_ring"]])
+        outside = {member for member, row in survey.rows.items() if not row["in_ring"]}
+        yield Cause(found, outside | kept_apart_by_etcd(survey))
     if differing:
         yield Cause(_finding(survey, differing))
+
+
+def kept_apart_by_etcd(survey: Survey) -> set[NodeId]:
+    """Return the nodes that refuse each other's rings while only some use etcd, where they have founded their own."""
+    setups = {node: info["setup"] for node, info in survey.infos.items()}
+    if len({setup["shared"].get("--etcd") for setup in setups.values()} - {None}) < 2:
+        return set()
+    refused = ((node, contact) for node, setup in setups.items() for contact in setup["contacts"])
+    return {end for node, it in refused if it["cause"] == "foreign-id" for end in (node, it["member"] or node)}
 
 
 def _finding(survey: Survey, differing: dict[str, str]) -> Finding:

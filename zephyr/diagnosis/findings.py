@@ -9,7 +9,7 @@ from typing import NamedTuple
 from zephyr.diagnosis.absences import of_absences, of_startup_waits
 from zephyr.diagnosis.advice import with_settings_named
 from zephyr.diagnosis.catalogue import Cause, explains, finding, has_trait
-from zephyr.diagnosis.differences import of_differences
+from zephyr.diagnosis.differences import kept_apart_by_etcd, of_differences
 from zephyr.diagnosis.losses import of_losses
 from zephyr.diagnosis.memory import of_small_nodes, of_thrashing
 from zephyr.diagnosis.network import of_network
@@ -61,12 +61,14 @@ def diagnose(survey: Survey) -> Diagnosis:
 
 
 def _causes(survey: Survey) -> list[Cause]:
-    causes = [*of_refusals(survey), *of_seeds(survey)]
+    causes = list(of_refusals(survey))
+    if all(survey.node_id not in cause.finding["nodes"] for cause in causes):  # A refusal says more than silent seeds.
+        causes += of_seeds(survey)
     refusing = {member for cause in causes for member in cause.affected}
     causes += (*of_absences(survey, refusing), *of_startup_waits(survey))
     current = [cause.finding for cause in causes if not cause.finding["past"]]
     absent = {member for found in current for member in (found["sides"][1] if found["sides"] else found["nodes"])}
-    causes += of_network(survey, absent | (refusing - survey.views.keys()))
+    causes += of_network(survey, absent | (refusing - survey.views.keys()) | kept_apart_by_etcd(survey))
     is_cut_off = any(found["code"] == "cut-off" for found in current)
     causes += (cause for cause in of_etcd(survey) if cause.finding["nodes"] or not is_cut_off)
     causes += (*of_small_nodes(survey), *of_thrashing(survey), *of_differences(survey), *of_unusable_settings(survey))

@@ -21,6 +21,8 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from zephyr.diagnosis.catalogue import FORGET_SEEDS, KEEP_APART, KINDS, Cause, admitting, finding
+from zephyr.diagnosis.differences import kept_apart_by_etcd
+from zephyr.diagnosis.seeds import REFUSED_BY_SEEDS, is_refused_by_seeds
 from zephyr.diagnosis.survey import Survey, is_member, listed
 from zephyr.diagnosis.vacancies import PRESENT_S, vacancies
 from zephyr.documents.setup import FailedContact
@@ -77,8 +79,13 @@ class _Refusal(NamedTuple):
 
 def of_refusals(survey: Survey) -> Iterator[Cause]:
     """Yield the causes that failed contacts show. Each explains why the members that it affects are out of reach."""
+    explained = {"foreign-id"} if kept_apart_by_etcd(survey) else set()
     contacts = {
-        observer: [contact for contact in info["setup"]["contacts"] if (contact["lasted_s"] or 0) >= LASTING_S]
+        observer: [
+            contact
+            for contact in info["setup"]["contacts"]
+            if (contact["lasted_s"] or 0) >= LASTING_S and contact["cause"] not in explained
+        ]
         for observer, info in survey.infos.items()
     }
     yield from _of_wrong_addresses(survey, contacts)
@@ -149,9 +156,13 @@ def _of_mismatch(survey: Survey, mismatch: _Mismatch, refusals: list[_Refusal]) 
         f"{survey.name(other)} is reachable, but " + _REFUSALS[cause][1].format(observer=survey.name(min(ids)))
         for (other, cause), ids in observers.items()
     ]
+    summary = f"{KINDS['peer-refuses'].summary}: {mismatch.headline}"
+    if blamed == {survey.node_id} and is_refused_by_seeds(survey):
+        summary = REFUSED_BY_SEEDS
+        evidence.insert(0, f"The reason is that {mismatch.headline}")
     found = finding(
         survey, "peer-refuses", blamed, evidence, age_s=max(refusal.since_s for refusal in refusals),
-        summary=f"{KINDS['peer-refuses'].summary}: {mismatch.headline}", next_step=mismatch.next_step,
+        summary=summary, next_step=mismatch.next_step,
     )  # fmt: skip
     found["nodes"] = [node for node in found["nodes"] if node in survey.rows]
     if survey.node_id in blamed:

@@ -11,6 +11,8 @@ from zephyr.documents.setup import ContactCause
 from zephyr.protocol.model import NodeId
 
 SEED_ADVICE = KINDS["seeds-unanswered"].next_step
+REFUSED_BY_SEEDS = "{nodes} is alone: its seeds refuse it"
+"""This headline stays when the node learns the reason, which takes until a seed dials it."""
 _OUTCOMES: dict[ContactCause, str] = {
     "closed": "refuses the connection, so nothing listens there",
     "silent": "does not answer",
@@ -24,15 +26,21 @@ def seed_outcome(address: str, cause: ContactCause) -> str:
     return f"the seed {address} {_OUTCOMES.get(cause, _OUTCOMES['hung-up'])}"
 
 
+def is_refused_by_seeds(survey: Survey) -> bool:
+    """Return whether this node is alone, and a seed hangs up on it."""
+    info = survey.infos.get(survey.node_id)
+    contacts = info["setup"]["contacts"] if info and info["setup"]["unanswered_seeds"] else ()
+    return any(contact["is_seed"] and contact["cause"] == "hung-up" for contact in contacts)
+
+
 def of_seeds(survey: Survey) -> Iterator[Cause]:
     """Yield the cause if this node is alone although it has seeds. No other node can know of that."""
     own_id = survey.node_id
     if own_id not in survey.infos or not (seeds := survey.infos[own_id]["setup"]["unanswered_seeds"]):
         return
     summary = next_step = ""
-    contacts = survey.infos[own_id]["setup"]["contacts"]
-    if any(contact["is_seed"] and contact["cause"] == "hung-up" for contact in contacts):
-        summary = "{nodes} is alone: its seeds refuse it, probably for another --gossip-keyring or --cluster"
+    if is_refused_by_seeds(survey):
+        summary = REFUSED_BY_SEEDS
         next_step = admitting(
             "give it the same --gossip-keyring and --cluster as its seeds, and check that --join names their gossip "
             "port (by default 7946)",

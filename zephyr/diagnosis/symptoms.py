@@ -208,10 +208,11 @@ class Symptoms:
                 yield self._about(code, node_id, f" keeps its previous keyring: {keyring['problem']}")
         if len(by_keys) > 1:
             each = "; ".join(f"[{keys}] on {self._all(ids)}" for keys, ids in by_keys.items())
-            yield Symptom(code, (), f"the keyrings differ: {each}")
+            yield Symptom(code, (), f"the keyrings differ: {each}", step=_unfinished("--gossip-keyring"))
         for reason, ids in by_reason.items():
             if reason and any(by_keys):
-                yield Symptom(code, ids, f"plaintext is still accepted from peers on {self._all(ids)}: {reason}")
+                text = f"plaintext is still accepted from peers on {self._all(ids)}: {reason}"
+                yield Symptom(code, ids, text, step=_unfinished("--gossip-keyring"))
 
     def _of_client_security(self) -> Iterator[Symptom]:
         """Yield unusable token or TLS files, and the remaining steps of securing the client ports."""
@@ -220,7 +221,8 @@ class Symptoms:
             yield Symptom(code, ids, f"{self._all(ids)}: {text}")
         unlocked = [node_id for node_id, info in infos.items() if info["security"]["tokens"] is None]
         if 0 < len(unlocked) < len(infos):
-            yield Symptom(code, unlocked, f"{self._all(unlocked)}: no token is required, unlike on the other nodes")
+            text = f"{self._all(unlocked)}: no token is required, unlike on the other nodes"
+            yield Symptom(code, unlocked, text, step=_unfinished("--tokens"))
 
     def _of_memory(self) -> Iterator[Symptom]:
         for node_id, info in self._survey.infos.items():
@@ -251,6 +253,10 @@ class Symptoms:
             code = "requests-refused" if recent_errors(self._survey, is_mistake).total() >= MANY_ERRORS else ""
             text = f"{counts.total()} requests were refused or failed in the last 60 s ({named}); see zephyr top"
             yield Symptom(code, (), text)
+
+
+def _unfinished(setting: str) -> str:
+    return f"Finish the change of {setting} in the order of docs/security.md, so that nobody is locked out."
 
 
 def disputed_members(node: NodeEntry) -> dict[NodeId, str]:

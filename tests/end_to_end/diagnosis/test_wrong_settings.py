@@ -25,8 +25,8 @@ pytestmark = [pytest.mark.nightly, pytest.mark.timeout(300)]
 SECRET = "the-secret-of-the-operator"  # noqa: S105
 NAMED_MAX_S = 120.0
 """The runbook promises 45 s on a quiet machine."""
-STEADY_S = 20.0
-"""Twice the TTL of a lease, and longer than the pause between two attempts of a node that is alone."""
+STEADY_S = 40.0
+"""Longer than the pause between two attempts at a seed, which is the rarest contact."""
 TRACED = f"00-{'1' * 32}-{'2' * 16}-01"
 LINES_MAX = 2
 """As in the page's banner.js."""
