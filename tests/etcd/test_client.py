@@ -538,6 +538,18 @@ async def test_an_etcd_that_returns_at_another_address_is_found(etcd):
             await dialogue.client.close()
 
 
+async def test_a_failure_says_where_a_name_has_led():
+    async with name_server() as server:
+        server.set("etcd.test", "127.0.0.3", "127.0.0.2")
+        endpoint = f"etcd.test:{free_port()}"
+        dialogue = Dialogue(endpoint, server=server)
+        try:
+            failed = await dialogue.ask(ReadSnapshot(), EtcdCallFailed)
+        finally:
+            await dialogue.client.close()
+    assert failed.reason == f"{endpoint} (127.0.0.2, 127.0.0.3): connection refused"
+
+
 async def test_a_name_without_an_address_is_looked_up_for_each_call(etcd, monkeypatch):
     monkeypatch.setattr(EtcdClient, "_survey", AsyncMock())  # A call would share the lookup of a survey.
     async with name_server() as server:

@@ -107,6 +107,8 @@ SURVEY_IN_USE_S = 60.0
 rarely leads elsewhere, and costs etcd much more than a call."""
 WATCH_METADATA = (("hasleader", "true"),)
 """An etcd member without a leader ends the stream. Without this metadata, it would keep the stream open and silent."""
+HOSTS_SHOWN_MAX = 3
+"""A reason names at most so many addresses of a name, because it must fit one line."""
 
 log: structlog.stdlib.BoundLogger = structlog.get_logger("zephyr")
 
@@ -180,6 +182,8 @@ class EtcdClient:
         self._emit = emit
         self._rng = rng
         self._resolver = resolver or Resolver()
+        self._hosts: dict[str, list[str]] = {}
+        """Where each name in --etcd has led at its latest lookup."""
         self._certificates = EtcdCertificates(settings) if settings.etcd_tls else None
         self._counts: Counter[tuple[str, str]] = Counter()
         self._sums_s: defaultdict[tuple[str, str], float] = defaultdict(float)
@@ -252,11 +256,15 @@ class EtcdClient:
         if not is_literal(host):
             try:
                 async with asyncio.timeout(deadline_s - monotonic_s()):
-                    target = _target(await self._resolver.addresses(host), port)
+                    hosts = await self._resolver.addresses(host)
             except TimeoutError:
                 raise _rpc_error(grpc.StatusCode.UNAVAILABLE, "the DNS lookup timed out") from None
             except OSError as error:
+                self._hosts.pop(address, None)
                 raise _rpc_error(grpc.StatusCode.UNAVAILABLE, error_name(error)) from None
+            target = _target(hosts, port)
+            if address in self.endpoints.configured:
+                self._hosts[address] = sorted(hosts)[:HOSTS_SHOWN_MAX]
             options["grpc.default_authority"] = address  # TLS checks the certificate against this name.
         if self._certificates is None:
             return grpc.aio.insecure_channel(target, options=[*options.items()])
@@ -279,9 +287,13 @@ class EtcdClient:
             self._survey_wanted.set()
         return connection
 
+    def _shown(self, address: str) -> str:
+        """Return an address with the hosts that its name has led to, which reveal a stale DNS record."""
+        return f"{address} ({', '.join(self._hosts[address])})" if address in self._hosts else address
+
     def _failed(self, connection: _EtcdConnection, error: grpc.aio.AioRpcError) -> str:
         """Return the reason of a failure in one line, and replace the connection if that caused it."""
-        reason = _reason(connection.address, error)
+        reason = _reason(self._shown(connection.address), error)
         is_kept = error.code() is grpc.StatusCode.DEADLINE_EXCEEDED and self._keeps_slow_connection()
         if _is_endpoint_at_fault(error) and connection is self._connection and not is_kept:
             self.reload_certificates()
