@@ -9,6 +9,7 @@ import socket
 import subprocess
 import sys
 from datetime import UTC, datetime, timedelta
+from functools import partial
 
 import pytest
 import trustme
@@ -19,7 +20,9 @@ from tests.support.real_etcd import etcdctl
 from zephyr.cli import main
 from zephyr.cli.doctor import _print
 from zephyr.config import Settings, parse_setting, validated
+from zephyr.etcd.registration import encode_registration
 from zephyr.local.etcd import EmbeddedEtcd, free_port
+from zephyr.protocol.model import Member
 from zephyr.runtime.doctor import Finding, _address, examine
 
 
@@ -83,6 +86,22 @@ async def test_etcd_is_asked_for_a_lease():
         await etcd.close()
     assert (one.result, other.result) == ("ok", "failed")
     assert absent in other.found
+
+
+async def test_an_id_that_is_registered_at_another_address_gets_a_warning():
+    etcd, place = EmbeddedEtcd(), f"127.0.0.1:{free_port()}"
+    await etcd.start()
+    try:
+        registration = encode_registration(Member("n1", "127.0.0.1:1", place, "127.0.0.1:2", 1), (3, 64))
+        await etcdctl(etcd, "put", "/zephyrcache/members/n1", registration.decode())
+        await etcdctl(etcd, "put", "/zephyrcache/members/n2", "no registration")
+        check = partial(found, "id", etcd=(etcd.endpoint,))
+        [item] = await check()
+        assert (item.result, place in item.found, "another --id" in item.advice) == ("warning", True, True)
+        assert await check(gossip=place) == await check(is_running=True) == []
+        assert await check(id="n2") == await check(id="n3") == await check(cluster="other") == []
+    finally:
+        await etcd.close()
 
 
 async def test_the_advice_for_an_unreachable_etcd_says_how_to_run_without_one():

@@ -15,18 +15,21 @@ from zephyr.errors import ConfigError
 from zephyr.etcd.choice import KnownRing
 from zephyr.etcd.client import EtcdClient, never_lagging
 from zephyr.etcd.lease import NO_REVISION
-from zephyr.etcd.registration import Keyspace
+from zephyr.etcd.registration import Keyspace, decode_registration
 from zephyr.etcd.tls import EtcdCertificates
 from zephyr.protocol.events import (
-    CheckKeys,
     EtcdCallFailed,
     EtcdEffect,
     EtcdEvent,
+    EtcdSnapshotRead,
     GrantLease,
+    KeyValue,
     LeaseGranted,
+    ReadSnapshot,
     RevokeLease,
     TransactKey,
 )
+from zephyr.protocol.model import Address
 from zephyr.system.clock import monotonic_s
 from zephyr.system.pem import as_path, parse_certificates
 
@@ -40,6 +43,8 @@ class EtcdTrial(NamedTuple):
     cluster_id: int
     expires: datetime | None
     """The end of etcd's own certificate, if it has shown one."""
+    registered_at: Address = ""
+    """The gossip address that is registered for this node's id, if any."""
 
 
 async def try_etcd(settings: Settings, endpoint: str) -> EtcdTrial:
@@ -55,20 +60,30 @@ async def try_etcd(settings: Settings, endpoint: str) -> EtcdTrial:
         client.execute(effect)
         return await events.get()
 
+    registered_at = ""
     try:
         began_s = monotonic_s()
         event = await call(GrantLease(settings.lease_ttl_s))
         grant_s = monotonic_s() - began_s
         if isinstance(event, LeaseGranted):
             await call(RevokeLease(event.lease_id))
-        for effect in (CheckKeys(), TransactKey("probe", keys.ring, b"", 0, NO_REVISION)):
-            if not isinstance(event, EtcdCallFailed):
-                event = await call(effect)
+            event = await call(ReadSnapshot())
+        if isinstance(event, EtcdSnapshotRead):
+            registered_at = _registered_at(settings.id, keys, event.pairs)
+            event = await call(TransactKey("probe", keys.ring, b"", 0, NO_REVISION))
     finally:
         await client.close()
     expires = await _expiry(settings, endpoint) if settings.etcd_tls else None
     failure = event.reason if isinstance(event, EtcdCallFailed) else ""
-    return EtcdTrial(failure, grant_s, client.endpoints.cluster_id, expires)
+    return EtcdTrial(failure, grant_s, client.endpoints.cluster_id, expires, registered_at)
+
+
+def _registered_at(node_id: str, keys: Keyspace, pairs: tuple[KeyValue, ...]) -> Address:
+    value = next((pair.value for pair in pairs if pair.key == keys.member(node_id)), b"")
+    try:
+        return decode_registration(node_id, value).member.gossip
+    except ValueError:
+        return ""
 
 
 async def _expiry(settings: Settings, endpoint: str) -> datetime | None:

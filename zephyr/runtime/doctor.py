@@ -133,16 +133,29 @@ def _clock(_settings: Settings) -> Iterator[Finding]:
         yield Finding("clock", "ok", "a time service keeps this machine's clock right")
 
 
-async def _etcd(settings: Settings) -> AsyncIterator[Finding]:
+async def _etcd(settings: Settings, is_running: Callable[[], bool]) -> AsyncIterator[Finding]:
     clusters: dict[int, str] = {}
+    registered_at = ""
     for endpoint in settings.etcd:
         trial = await try_etcd(settings, endpoint)
         yield _of_etcd_trial(endpoint, trial)
+        registered_at = registered_at or trial.registered_at
         if trial.cluster_id:
             clusters.setdefault(trial.cluster_id, endpoint)
     if len(clusters) > 1:
         found = f"{' and '.join(clusters.values())} belong to different etcd clusters"
         yield Finding("etcd", "failed", found, next_step(found))
+    if registered_at and not await _is_own(settings, registered_at) and not await asyncio.to_thread(is_running):
+        advice = "if that node still runs, give this one another --id; if this one replaces it, keep the id"
+        yield Finding("id", "warning", f"{settings.id} is already registered in etcd, at {registered_at}", advice)
+
+
+async def _is_own(settings: Settings, gossip: str) -> bool:
+    """Return whether this node would announce that gossip address."""
+    try:
+        return (await announce(settings, {name: getattr(settings, name) for name in LISTENERS}))["gossip"] == gossip
+    except ConfigError:  # The check of the address reports it.
+        return False
 
 
 def _of_etcd_trial(endpoint: str, trial: EtcdTrial) -> Finding:
@@ -330,7 +343,8 @@ async def examine(
     found = [finding async for finding in _ports(settings, is_running)]
     may_run = all(finding.result == "ok" for finding in found)
     found += [finding async for finding in _address(settings, health if may_run else _unknown_health)]
-    found += [finding for check in (_etcd, _seeds) async for finding in check(settings)]
+    found += [finding async for finding in _etcd(settings, is_running)]
+    found += [finding async for finding in _seeds(settings)]
     found += [*_keyring(settings), *_tokens(settings), *_tls(settings), *_exposure(settings)]
     machine: tuple[Callable[[Settings], Iterator[Finding]], ...] = (_clock, _files, _buffers, _memory, _processor)
     return found + [finding for check in (*machine, _state_folder, _installation) for finding in check(settings)]
