@@ -212,10 +212,12 @@ async def test_the_end_of_etcds_certificate_is_shown(tmp_path, days, result):
     etcd = EmbeddedEtcd(scheme="https", arguments=flags)
     await etcd.start()
     try:
+        # With TLS, `start` returns before etcd has a leader.
+        await etcdctl(etcd, "--insecure-skip-tls-verify", f"--cert={client}", f"--key={client}", "get", "key")
         [item] = await found("etcd", etcd=(etcd.endpoint,), etcd_ca=ca, etcd_cert=client, etcd_key=client)
     finally:
         await etcd.close()
-    assert (item.result, item.found[-20:]) == (result, f"{ends:%F %H:%M} UTC")
+    assert (item.result, item.found[-20:]) == (result, f"{ends:%F %H:%M} UTC"), item.found
     assert item.advice.lower().startswith("renew") == (result != "ok")
 
 
