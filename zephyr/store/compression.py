@@ -77,7 +77,10 @@ def compress(value: bytes) -> bytes | None:
 
 
 def _looks_random(value: bytes, step: i64) -> bool:
-    """Detect images, ciphertext and compressed data, also in base64. Sampling is cheaper than trying to compress."""
+    """Detect images, ciphertext and compressed data, also in base64. Sampling is cheaper than trying to compress.
+
+    Compressible base64 with line breaks can be taken for random too.
+    """
     repeats: i64 = 0
     repeats_max: i64 = _ENCODED_REPEATS_MAX
     first: i64 = 0  # These four form a bitmap of the bytes seen. Compiled, a `set` would take four times as long.
