@@ -18,7 +18,7 @@ from tests.support.replication.replicas import (
 from zephyr.protocol.model import Failure, Instant, ReadRequest, UpdateRequest, WriteRequest
 from zephyr.protocol.peer import Status
 from zephyr.replication.skew import AGE_MAX_S, STEADY_S
-from zephyr.store.record import VERSION_ZERO, record_version, version_unix_ms
+from zephyr.store.record import VERSION_ZERO, record_value, record_version, version_unix_ms
 
 
 @pytest.mark.parametrize("jump_ms", [3_600_000, -3_600_000])
@@ -47,6 +47,25 @@ def test_the_only_owner_stamps_nothing_beside_what_others_refused_since_its_cloc
     assert version_unix_ms(coordinator.begin(WriteRequest(b"key", b"w"), later).version) == at(3).unix_ms
     counted = coordinator.begin(UpdateRequest(b"other", "increment", step=1), later)
     assert version_unix_ms(counted.version) == at(3).unix_ms
+
+
+@pytest.mark.parametrize("has_stamped_ahead", [False, True])
+def test_the_only_owner_replaces_what_peers_wrote_while_it_was_suspended(has_stamped_ahead):
+    coordinator = build("n1")
+    coordinator.skew.heard("n2", at(1).unix_ms, at(1))
+    woken = Instant(2.0, at(30).unix_ms)
+    if has_stamped_ahead:
+        coordinator.clock.stamp(woken.unix_ms)
+    keys = {b"a": 20, b"b": 10, b"c": 25, b"d": 28}
+    for key, second in keys.items():
+        record = record_at(second, b"7")
+        assert coordinator.clock.observe(record_version(record), woken.unix_ms)
+        assert coordinator.context.replica.repair(key, record, woken)
+    for key in keys:
+        assert coordinator.begin(WriteRequest(key, b"8"), woken).failure is None
+    assert [record_value(coordinator.begin(ReadRequest(key), woken).record) for key in keys] == [b"8"] * 4
+    counted = coordinator.begin(UpdateRequest(b"d", "increment", step=1), woken)
+    assert record_value(counted.record) == b"9"
 
 
 def test_the_only_owner_follows_its_clock_where_no_peer_ever_agreed_or_one_agrees_now():
