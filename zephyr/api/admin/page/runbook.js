@@ -72,7 +72,7 @@ export const RUNBOOK = {
     ["text", "Then store smaller values, or raise `--value-max` on all nodes."],
   ],
   "zephyrdatalost": [
-    ["text", "More nodes failed together than the replicas could cover, and the cluster has healed without their data. The report counts *slots*, which are groups of keys. Keys in `lost` slots are gone. In `at-risk` slots, a few may be gone or have an older value. Read the report, or ask about a particular key:"],
+    ["text", "More nodes failed together than the replicas could cover, and the cluster has healed without their data. The report counts *slots*, each of which holds a share of the keys. Keys in `lost` slots are gone. In `at-risk` slots, a few may be gone or have an older value. Read the report, or ask about a particular key:"],
     ["commands", "zephyr health --cluster\nzephyr explain user:42"],
     ["text", "If slots are at risk, flush the prefixes in which an older value would do harm. That is rarely needed if the nodes came back with their data. A flush covers one database, so repeat it with `--database` for each other one."],
     ["commands", "zephyr flush --prefix price:"],
@@ -226,7 +226,7 @@ export const RUNBOOK = {
     ["text", "Each key's replicas are spread across zones, so the nodes of a small zone hold more keys than the others, and evict earlier. Add nodes to that zone until the zones have equal weight, or give its nodes more `--memory`."],
   ],
   "node-drained": [
-    ["text", "Requests work, but this node stores nothing, even after a restart. End the drain also if the node is gone, or a later node with that id will stay empty:"],
+    ["text", "Requests work, but this node stores nothing, even after a restart. End the drain even if the node is gone, or a later node with that id will stay empty:"],
     ["commands", "zephyr drain n5 --undo"],
   ],
   "node-notice": [
