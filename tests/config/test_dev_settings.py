@@ -75,7 +75,8 @@ def test_other_settings_come_from_flags_and_variables_as_usual(monkeypatch, caps
 
 def test_the_help_lists_only_what_can_be_set(capsys):
     assert main(["dev", "--help"]) == 0
-    listed = {line.split()[0] for line in capsys.readouterr().out.splitlines() if line.startswith("  --")}
+    lines = capsys.readouterr().out.replace("  -h, --help", "  --help").splitlines()  # Click keeps the first form.
+    listed = {line.split()[0] for line in lines if line.startswith("  --")}
     assert listed == {*map(flag, HARMLESS.split()), "--advertise", "--help"}
 
 
