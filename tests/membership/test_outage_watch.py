@@ -188,10 +188,10 @@ def test_a_removal_counts_although_the_node_had_no_record_in_between():
 
 
 @pytest.mark.parametrize("state", ["leaving", "stopping"])
-def test_a_leave_is_no_outage(state):
+def test_a_leave_is_no_outage_but_a_signal_alone_is_no_leave(state):
     node = Watched()
     node.state = state
-    assert node.see(REMOVED) is None
+    assert (node.see(REMOVED) is None) == (state == "leaving")
 
 
 @pytest.mark.parametrize("is_drained", [True, False])

@@ -133,7 +133,8 @@ class OutageWatch:
         outage = Outage(since_ms, self._clock.latest_unix_ms(0), placed, is_pause=True)
         if outage.has_stayed(own_id, record) or outage.is_fork(record):
             return None
-        is_leaving = any(row.member.id == own_id and row.member.state != "serving" for row in view.members)
+        # A member that is only `stopping` can still get a new place.
+        is_leaving = any(row.member.id == own_id and row.member.state == "leaving" for row in view.members)
         is_drained = placed.is_handing_over(own_id) and own_id in record.admin_commands.drained
         return None if is_leaving or is_drained else outage
 
