@@ -348,6 +348,7 @@ async def test_only_what_is_known_and_of_the_right_kind_is_passed_on():
         "owners": ["n2"],
         "step": None,
         "former": [],
+        "former_lost": [],
         "by": None,
         "why": None,
         "drained": [],

@@ -37,10 +37,12 @@ async def test_the_pages_show_the_node():
         assert info["requests"]["page"] >= 2
         views = await page("/debug/views")
         assert (views["node"], views["cluster"], views["authority"]) == ("n1", "dev", "gossip")
-        assert views["etcd"] == {"state": "off", "revision": 0, "since_s": None, "lease_ttl_s": None, "reason": ""}
+        off = {"state": "off", "revision": 0, "since_s": None, "lease_ttl_s": None, "reason": "", "reason_code": ""}
+        assert views["etcd"] == off
         assert views["gossip"] == {"health": 0, "probe_interval_s": 1.0, "event_loop_lag_s": None}
         assert views["ring"] == {
             "epoch": "1", "digest": node.view.version.hex()[-12:], "owners": ["n1"], "step": "settled", "former": [],
+            "former_lost": [],
             "by": "n1", "why": node.record.why, "drained": [],
         }  # fmt: skip
         assert views["disagreements"] == 0
