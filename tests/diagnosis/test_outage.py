@@ -66,6 +66,23 @@ def test_requests_work_exactly_if_two_of_three_owners_are_fine():
         assert outlook_of(documents) == ("work" if "fine" in states else "fail" if are_down else "may-fail"), states
 
 
+@pytest.mark.parametrize(("count", "requests"), [(3, "Requests"), (4, "Requests for some keys")])
+def test_an_unconfirmed_owner_cannot_do_without_itself(count, requests):
+    documents = Documents(count)
+    STATES["unconfirmed"](documents, "n1")
+    outlook = request_outlook(documents.survey())
+    assert outlook[:2] == ("fail", f"{requests} fail at n1, because nothing confirms its ring.")
+    assert outlook.needs_confirmation
+
+
+def test_nor_can_one_that_only_the_previous_ring_has():
+    documents = Documents(4)
+    documents.ring.update(step="copy", former=["n1", "n2", "n3", "n4"])
+    survey = documents.survey()
+    survey.rows["n1"]["in_ring"], survey.views["n1"]["unconfirmed_s"] = False, 5.0
+    assert request_outlook(survey).sentence == "Some requests may fail until the ring has changed."
+
+
 @pytest.mark.parametrize(("fifth", "does_one_hang"), list(product(("dead", "restarted", "joining"), (False, True))))
 def test_a_hung_owner_can_fail_requests_while_the_ring_changes_after_a_death(fifth, does_one_hang):
     documents = Documents(5)

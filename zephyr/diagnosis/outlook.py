@@ -6,6 +6,8 @@ A key can do without so many of its owners, and no more. Each zone, or else each
     down           it is stopped, gets no requests, or its ring is not confirmed    requests fail
     doubtful       it did not respond, is catching up, or has a wrong clock         requests may fail
 
+This node cannot do without itself: while its ring is not confirmed, it refuses all requests for the keys that it owns.
+
 While the ring changes, requests also need the previous owners. Those that the ring record lists as lost are not waited
 for, but their keys have fewer owners to spare. Requests that are seen to fail count too, whatever the reason.
 """
@@ -52,6 +54,10 @@ def request_outlook(survey: Survey) -> Outlook:
 
     if not group.can_spare(down):
         return outlook("fail", _outage_sentence(survey, group, down), is_outage=True)
+    if survey.node_id in down and states.is_unconfirmed(survey.node_id):
+        requests = "Requests for some keys" if len(owners) > survey.replicas else "Requests"
+        sentence = f"{requests} fail at {survey.name(survey.node_id)}, because nothing confirms its ring."
+        return outlook("fail", sentence, is_outage=True)
     if failing_reasons(survey):
         return outlook("fail", "Some requests are failing.")
     if survey.node_id in states.off_clock:
@@ -59,7 +65,8 @@ def request_outlook(survey: Survey) -> Outlook:
     if not group.can_spare(weak):
         return outlook("may-fail", f"Some requests may fail, because they cannot count on {survey.names(weak)}.")
     former, lost = survey.own["ring"]["former"], survey.own["ring"]["former_lost"]
-    if not _OwnerGroup(survey, former, lost).can_spare(states.weak(former)):
+    refuses_own_keys = survey.node_id in former and states.is_unconfirmed(survey.node_id)
+    if refuses_own_keys or not _OwnerGroup(survey, former, lost).can_spare(states.weak(former)):
         return outlook("may-fail", "Some requests may fail until the ring has changed.")
     return outlook("work", "Requests work.")
 
@@ -101,13 +108,13 @@ class _OwnerStates:
         return frozenset(
             member
             for member in members
-            if self.is_absent(member) or (self._is_unconfirmed(member) and ring_of(views[member]) == own_ring)
+            if self.is_absent(member) or (self.is_unconfirmed(member) and ring_of(views[member]) == own_ring)
         )
 
     def weak(self, members: Iterable[NodeId]) -> frozenset[NodeId]:
         """Return those that are down or doubtful."""
         return frozenset(
-            it for it in members if self.is_absent(it) or self._is_unconfirmed(it) or self._is_doubtful(it)
+            it for it in members if self.is_absent(it) or self.is_unconfirmed(it) or self._is_doubtful(it)
         )
 
     def is_absent(self, member: NodeId) -> bool:
@@ -117,7 +124,8 @@ class _OwnerStates:
             return True
         return member != survey.node_id and survey.rows[member]["routable"] is False
 
-    def _is_unconfirmed(self, member: NodeId) -> bool:
+    def is_unconfirmed(self, member: NodeId) -> bool:
+        """Return whether nothing has confirmed a member's ring for as long as a request waits."""
         views = self._survey.views.get(member)
         return views is not None and (views["unconfirmed_s"] or 0) >= UNCONFIRMED_S
 

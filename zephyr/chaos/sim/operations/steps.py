@@ -145,6 +145,7 @@ NAMED: Final = {
     "rolling-restart-during-a-pause": "3-no-folder pause:n1 nothing term:n2 start:n2 term:n3 start:n3",
     "suspended-and-left-alone": "4 add suspend:n4 term-all resume@stopping",
     "signal-on-waking": "3 add drain:n2 suspend:n1@switch term-all drain:n4@stopping resume@copy term:n1@stopping",
+    "unconfirmed-during-a-switch": "3 add cut-etcd:n1@switch stop@switch+",
     "suspended-and-removed": "3 suspend:n1 resume",
     "suspended-and-corrected-late": "3 suspend-late:n1 resume",
     "suspended-without-etcd": "3-no-etcd suspend:n1 nothing resume",
