@@ -69,5 +69,12 @@ def test_a_lead_is_bounded_and_makes_nothing_expire_sooner(now_ms, lead_ms, ahea
     assert (clock.latest_unix_ms(now_ms), clock.now_unix_ms(now_ms)) == (now_ms + ahead_ms, now_ms)
 
 
+def test_a_clock_that_forgets_its_own_lead_does_not_take_it_for_a_version_of_a_peer():
+    clock = clock_at(NOW_MS - 1)
+    clock.lead(7, NOW_MS + 60_000)
+    clock.forget_own_lead(NOW_MS)
+    assert clock.latest_unix_ms(0) == NOW_MS
+
+
 def test_expiry_follows_a_clock_that_is_further_ahead_than_any_lead():
     assert clock_at(NOW_MS + LEAD_MAX_MS + 5).now_unix_ms(NOW_MS) == NOW_MS + 5
