@@ -247,3 +247,12 @@ def test_the_condition_of_an_alert_that_pages_is_a_fault(alert):
         change(documents)
     assert paging([QUIET, QUIET | changed]) == [alert]
     assert lead_of(documents) is not None
+
+
+@pytest.mark.parametrize(
+    ("reason", "words"), [("Connection refused", "etcd is unreachable"), ("user name is empty", "etcd cannot be used")]
+)
+def test_an_etcd_that_answers_is_not_called_unreachable(reason, words):
+    documents = Documents(3)
+    documents.views["n1"]["etcd"].update(state="unreachable", reason=reason)
+    assert screen_of("n1", list(documents.survey().entries.values())).overview["agreement"] == words

@@ -113,9 +113,7 @@ class _OwnerStates:
 
     def weak(self, members: Iterable[NodeId]) -> frozenset[NodeId]:
         """Return those that are down or doubtful."""
-        return frozenset(
-            it for it in members if self.is_absent(it) or self.is_unconfirmed(it) or self._is_doubtful(it)
-        )
+        return frozenset(it for it in members if self.is_absent(it) or self.is_unconfirmed(it) or self._is_doubtful(it))
 
     def is_absent(self, member: NodeId) -> bool:
         """Return whether a member is stopped, or this node sends it no requests."""

@@ -16,6 +16,7 @@ from zephyr.diagnosis.survey import Survey, is_member
 from zephyr.documents.cluster import Finding
 from zephyr.documents.overview import CopyState, NodeLoad, Overview, OverviewRow, Redundancy, RingRole, Status
 from zephyr.documents.views import MemberRow, Views
+from zephyr.etcd.reasons import reason_of
 
 
 def overview(survey: Survey, diagnosis: Diagnosis, slots_by_copies: Sequence[int], needed: int) -> Overview:
@@ -112,8 +113,11 @@ def _rank(row: OverviewRow) -> tuple[bool, bool, bool, int, str]:
 
 
 def _agreement(survey: Survey, rows: Sequence[OverviewRow]) -> str:
-    if (etcd := survey.own["etcd"]["state"]) != "connected":
-        return "No etcd is used" if etcd == "off" else "etcd is unreachable"
+    etcd = survey.own["etcd"]
+    if etcd["state"] == "off":
+        return "No etcd is used"
+    if etcd["state"] != "connected":
+        return "etcd cannot be used" if reason_of(etcd["reason"] or "").names_a_cause else "etcd is unreachable"
     disputed = [row["name"] for row in rows if row["disagrees"]]
     if not disputed:
         return "Gossip and etcd agree"
