@@ -24,6 +24,7 @@ from zephyr.protocol.pages import SlotPart, pack_page
 from zephyr.protocol.peer import Status
 from zephyr.redis.requests import update_for
 from zephyr.replication.large.fetcher import DENIALS_MAX
+from zephyr.replication.repair import saved_pages
 from zephyr.replication.repair.restore import Restore
 from zephyr.replication.repair.restore_evidence import give_evidence
 from zephyr.replication.repair.transfer import Transfer
@@ -224,20 +225,26 @@ def test_an_owner_that_is_too_small_for_its_read_repair_keeps_the_version(writte
 
 
 def restored(*records_of_others):
-    """Return the store of a node that has checked its saved value against owners with these records. None is absent."""
+    return checked(*records_of_others)[0]
+
+
+def checked(*records_of_others, stop=""):
+    """Let a node check its saved value against owners with these records. None is absent."""
     node = StoreNode("n1", cluster_version=CLUSTER_VERSION_MAX)
     others = {node_id: record for node_id, record in zip(("n2", "n3"), records_of_others, strict=True) if record}
     node.rebalancing.ring_changed(ring("n1", "n2", "n3"), RING_ONE, at(9))
     restore = Restore(node.transfers, node.rebalancing)
+    if stop:
+        restore.pages.list_versions()
     restore.pages.keep(pack_page([SlotPart(SLOT, {KEY: BETWEEN}, [])]), 1)
-    restore.begin("", 0)
+    restore.begin(stop, 2 if stop else 0)
     for call in restore.poll(others, at(9)):
         other = StoreNode(call.node_id)
         other.take(KEY, others[call.node_id])
         reply = give_evidence(Vouch.decode(call.arguments), other.store, lambda _slot: True, None, at(9).unix_ms)
         node.transfers.calls.on_answered(PeerAnswered(call.call_id, Status.OK, reply.encode()), at(9))
     assert restore.outdated == 1
-    return node.store
+    return node.store, restore
 
 
 @pytest.mark.parametrize("newer", [NEW, EXPIRING, TOMBSTONE], ids=["overwritten", "expired", "deleted"])
@@ -250,6 +257,34 @@ def test_an_outdated_saved_value_still_keeps_out_the_one_that_it_has_overwritten
 
 def test_a_saved_value_leaves_no_ghost_if_all_other_owners_know_a_newer_one():
     assert restored(NEW, NEW).ghosts == 0
+
+
+def saved_again(restore):
+    return [found for part in restore.halt().of(SLOT) for found in part.entries.values()]
+
+
+@pytest.mark.parametrize(
+    ("third", "stop", "again"), [(OLD, "stop", [BETWEEN]), (None, "stop", [BETWEEN]), (NEW, "stop", []), (OLD, "", [])]
+)
+def test_after_a_full_stop_a_value_is_saved_again_while_only_some_owners_have_the_newer_one(third, stop, again):
+    store, restore = checked(NEW, third, stop=stop)
+    assert store.stored(SLOT, KEY) is None
+    assert saved_again(restore) == again
+
+
+@pytest.mark.parametrize("end", ["fetched", "deleted and forgotten", "in sync", "no room"])
+def test_such_a_value_is_given_up(end, monkeypatch):
+    if end == "no room":
+        monkeypatch.setattr(saved_pages, "SUPERSEDED_SHARE_MAX", 0)
+    store, restore = checked(NEW, OLD, stop="stop")
+    if end == "fetched":
+        store.apply(SLOT, KEY, NEW, UNIX_MS)
+    elif end == "deleted and forgotten":
+        restore.pages.keys.note_write(KEY, record_version(TOMBSTONE))
+    elif end == "in sync":
+        restore.abandon()
+        assert store.memory.restored_bytes == 0
+    assert saved_again(restore) == []
 
 
 # --- hints and large collections, whose versions come with their records ------------------------------

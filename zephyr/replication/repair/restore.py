@@ -51,10 +51,17 @@ class _SavedSlotPart:
         self.keys: list[Key] = list(values)
         self.versions = b"".join([record[:VERSION_BYTES] for record in values.values()])
         self.answers: list[bytes] = []
+        self.superseded: set[Key] = set()
+        """The keys whose values are outdated by a version that not all other owners know."""
 
     def is_outdated_everywhere(self, number: int) -> bool:
         """Return whether each other owner knows a newer version than that of the value at this position."""
         return not self.lacks_owner and all(answer[number] == NEWER for answer in self.answers)
+
+
+def _values_of(part: SlotPart, keys: set[Key]) -> SlotPart:
+    """Return some entries of a part, without its ghosts."""
+    return SlotPart(part.slot, part.entries, part.used_ms).only(keys)
 
 
 class _PageCheck:
@@ -245,7 +252,8 @@ class Restore:
         pages.release(check.page)
         if waiting:
             pages.set_aside(check.page.number, check.unasked, undecided)
-        revisions = pages.release_bodies(check.loaded, waiting)
+        superseded = [_values_of(part.saved, part.superseded) for part in owned if part.superseded]
+        revisions = pages.release_bodies(check.loaded, waiting + pages.keep_superseded(superseded))
         self._transfers.take_page(kept, now)
         pages.withdraw(revisions)
         self._transfers.progress += 1
@@ -266,6 +274,7 @@ class Restore:
                 dropped.add(key)
                 if evidence == NEWER and not part.is_outdated_everywhere(number):
                     self._transfers.remember(saved.slot, key, version, now)
+                    part.superseded.add(key)
             elif evidence in (NOTHING, STAYED_WITHOUT) and part.lacks_owner:
                 waiting.add(key)
                 dropped.add(key)
@@ -278,7 +287,7 @@ class Restore:
                     self._rebalancing.forget_resumed([saved.slot])
         self.kept += len(part.keys) - len(dropped)
         if waiting:
-            undecided.append(SlotPart(saved.slot, saved.entries, saved.used_ms).only(waiting))
+            undecided.append(_values_of(saved, waiting))
         return saved.only(saved.entries.keys() - dropped) if dropped else saved
 
     # --- replies to peers -----------------------------------------------------------------------------

@@ -2,6 +2,7 @@
 
 The pages stay packed and outside the store, so nothing can serve an unchecked value. A page is `due` until the owners
 have been asked about it. What is left of it then is `waiting`, until an absent owner returns or loses its place.
+A value that was `superseded` is never served, but goes into the next file if this node stops before it is in sync.
 
 The file of a full store needs more than the store has: it contains the ghosts, and gets an index of its versions. Both
 may therefore exceed the store's limit, and take the room that the memory formula leaves for the gaps of the heap, which
@@ -49,6 +50,8 @@ STORED_ENTRY_BYTES_MIN: Final = 128
 """No store has more than one entry or ghost for this many of its bytes. Packed, more small entries would fit, but they
 would leave no memory for the first pages that are checked."""
 assert SAVED_VERSION_BYTES <= STORED_ENTRY_BYTES_MIN * INDEX_SHARE_MAX
+SUPERSEDED_SHARE_MAX: Final = 1 / 32
+"""Share of the store that superseded values may take. Those of the writes that a stop has cut short need far less."""
 SAMPLED_PAGES_MAX: Final = 32
 """Number of pages from which a new cutoff is estimated."""
 _EMPTY_PAGE: Final = pack_page([])
@@ -82,6 +85,8 @@ class SavedPages:
         self.due: list[SavedPage] = []
         """The last one is checked first, so that the allocator can return its memory."""
         self.waiting: list[SavedPage] = []
+        self.superseded: dict[int, list[SlotPart]] = {}
+        self._superseded_bytes = 0
         self.keys = SavedKeys()
         self._store = store
         self._memory = store.memory
@@ -236,6 +241,22 @@ class SavedPages:
         self.waiting.append(page)
         self._memory.count_restored(page.size_bytes)
 
+    def keep_superseded(self, parts: list[SlotPart]) -> list[SlotPart]:
+        """Hold values whose newer versions only some owners have, as far as there is room. Return those that are held.
+
+        The newer write may never have been acknowledged. It then needs this value's confirmation after another stop.
+        """
+        held: list[SlotPart] = []
+        for part in parts if self.keys.versions is not None else []:
+            size_bytes = sum([len(key) + len(found) + STORED_ENTRY_BYTES_MIN for key, found in part.entries.items()])
+            total_bytes = size_bytes + sum([self._bodies.get(state, 0) for state in _revisions([part])])
+            if self._superseded_bytes + total_bytes <= self._store.bytes_max * SUPERSEDED_SHARE_MAX:
+                self._superseded_bytes += total_bytes
+                self._memory.count_restored(size_bytes)
+                self.superseded.setdefault(part.slot, []).append(part)
+                held.append(part)
+        return held
+
     def release_bodies(self, parts: list[SlotPart], waiting: list[SlotPart]) -> list[bytes]:
         """Stop counting the bodies of a page, whose heads need the memory. Return their revisions for `withdraw`."""
         if not self._bodies:
@@ -264,7 +285,7 @@ class SavedPages:
         self.withdraw(list(self._bodies))
         self._bodies.clear()
         self.keys.waiting.clear()
-        self.due, self.waiting = [], []
+        self.due, self.waiting, self.superseded = [], [], {}
         self._memory.count_restored(-self._memory.restored_bytes)
 
 
@@ -275,6 +296,7 @@ class Leftover:
         self._store = store
         self._versions = pages.keys.versions
         self._pages = deque(sorted(pages.due + pages.waiting, key=lambda page: page.number))
+        self._superseded = pages.superseded
         self._parts: deque[SlotPart] = deque()
         self._is_empty = not self._pages
         self._forgotten: dict[bytes, Version] = {}
@@ -287,6 +309,8 @@ class Leftover:
 
     def of(self, slot: int) -> Iterator[SlotPart]:
         """Yield the parts of a slot. The slots must ascend from call to call."""
+        for superseded in self._superseded.get(slot, []):
+            yield self._unrefuted(superseded)
         while self._parts or self._pages:
             if not self._parts:
                 self._parts.extend(self._pages.popleft().parts())

@@ -146,6 +146,7 @@ NAMED: Final = {
     "suspended-and-left-alone": "4 add suspend:n4 term-all resume@stopping",
     "signal-on-waking": "3 add drain:n2 suspend:n1@switch term-all drain:n4@stopping resume@copy term:n1@stopping",
     "unconfirmed-during-a-switch": "3 add cut-etcd:n1@switch stop@switch+",
+    "lone-write-and-stop": "4 cut-etcd:n4 term-all etcd-stop start:n2 start-all etcd-start@loading term-all@fetching+",
     "suspended-and-removed": "3 suspend:n1 resume",
     "suspended-and-corrected-late": "3 suspend-late:n1 resume",
     "suspended-without-etcd": "3-no-etcd suspend:n1 nothing resume",
