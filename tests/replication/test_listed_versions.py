@@ -20,7 +20,7 @@ from zephyr.protocol.events import PeerAnswered, SendPeer
 from zephyr.protocol.limits import PULL_PAGE_BYTES_MAX, PULL_PAGE_KEYS_MAX
 from zephyr.protocol.model import CLUSTER_VERSION_MAX, UNANSWERED, ReadRequest
 from zephyr.protocol.operations import Fetch, FetchPage, RepairRecord, Vouch, call_of
-from zephyr.protocol.pages import SlotPart, pack_page
+from zephyr.protocol.pages import GHOST, SlotPart, pack_page
 from zephyr.protocol.peer import Status
 from zephyr.redis.requests import update_for
 from zephyr.replication.large.fetcher import DENIALS_MAX
@@ -272,14 +272,16 @@ def test_after_a_full_stop_a_value_is_saved_again_while_only_some_owners_have_th
     assert saved_again(restore) == again
 
 
-@pytest.mark.parametrize("end", ["fetched", "deleted and forgotten", "in sync", "no room"])
+@pytest.mark.parametrize("end", ["fetched", "fetched and forgotten", "deleted", "in sync", "no room"])
 def test_such_a_value_is_given_up(end, monkeypatch):
     if end == "no room":
         monkeypatch.setattr(saved_pages, "SUPERSEDED_SHARE_MAX", 0)
     store, restore = checked(NEW, OLD, stop="stop")
     if end == "fetched":
         store.apply(SLOT, KEY, NEW, UNIX_MS)
-    elif end == "deleted and forgotten":
+    elif end == "fetched and forgotten":
+        store.forgotten.add(bytes(GHOST.size - len(record_version(NEW))) + record_version(NEW), SLOT)
+    elif end == "deleted":
         restore.pages.keys.note_write(KEY, record_version(TOMBSTONE))
     elif end == "in sync":
         restore.abandon()

@@ -309,8 +309,10 @@ class Leftover:
 
     def of(self, slot: int) -> Iterator[SlotPart]:
         """Yield the parts of a slot. The slots must ascend from call to call."""
-        for superseded in self._superseded.get(slot, []):
-            yield self._unrefuted(superseded)
+        for held in self._superseded.get(slot, []):
+            # Their successors may have been fetched, and the versions of the file follow only acknowledged writes.
+            known = {key for key, found in held.entries.items() if not self._store.forgotten.may_hide(slot, found)}
+            yield self._unrefuted(held.only(known))
         while self._parts or self._pages:
             if not self._parts:
                 self._parts.extend(self._pages.popleft().parts())
