@@ -479,6 +479,20 @@ def test_a_failure_lasts_until_a_call_of_its_kind_succeeds(failing, definite):
     assert machine.reported_status() == EtcdStatus("connected", "")
 
 
+def test_an_etcd_that_comes_back_full_is_not_called_down_for_a_lease_that_has_expired():
+    machine, full = Fixture().registered(), "e:2379: out of space, refuses writes"
+    renewal = calls(machine.poll(at(3.6)))[-1]
+    machine.on_failed(EtcdCallFailed(renewal, "e:2379: timed out", definite=False), at(5.6))
+    machine.on_watch_ended(EtcdWatchEnded(1, "stream ended"), at(5.6))
+    machine.poll(at(5.9))
+    registration = calls(machine.on_snapshot(EtcdSnapshotRead(20, (ring_pair(),)), at(20)))[-1]
+    effects = machine.on_failed(EtcdCallFailed(registration, full, definite=True), at(20.1))
+    effects += machine.on_kept_alive(LeaseKeptAlive(77, 0, 20.0), at(20.2))
+    [grant] = [call for call in calls([*effects, *machine.poll(at(22))]) if isinstance(call, GrantLease)]
+    machine.on_failed(EtcdCallFailed(grant, full, definite=True), at(22))
+    assert machine.reported_status() == EtcdStatus("connected", f"etcd refuses to write: {full}")
+
+
 def test_a_renewed_lease_does_not_let_the_membership_rely_on_an_etcd_that_refuses_listings():
     machine = Fixture().registered()
     seen = [machine.reachable for _ in run(machine, [], range(1, 30), (ReadSnapshot, CheckKeys), definite=True)]

@@ -396,7 +396,10 @@ class EtcdMembership:
         """
         if retried is self.session.register:
             self.session.on_registration_refused(now)
-        return self.failures.on_refused(self._kind_of(retried), reason, now)
+        notes = self.failures.on_refused(self._kind_of(retried), reason, now)
+        if retried is self.session.grant:  # No lease is left whose renewal could succeed.
+            notes += self.failures.on_succeeded("renewal", now)
+        return notes
 
     def _succeeded(self, kind: CallKind, now: Instant) -> list[Effect]:
         """Record that a call has succeeded."""
