@@ -23,7 +23,7 @@ _BY_REASON: Final = {
         "bzmove xadd xread xreadgroup xrange xrevrange xlen xdel xtrim xack xgroup xinfo xpending xclaim xautoclaim "
         "xsetid xackdel xdelex xnack xcfgset client|unblock"
     ),
-    "has nothing that is atomic across keys; of the commands on several sets, it has SUNION, SINTER and SDIFF": (
+    "lacks most commands on several sets; it has SUNION, SINTER and SDIFF": (
         "smove sunionstore sinterstore sdiffstore sintercard sdiffcard sunioncard zunion zinter zdiff zunionstore "
         "zinterstore zdiffstore zintercard zrangestore zmove zmovemember"
     ),
