@@ -70,3 +70,23 @@ def test_what_takes_the_cpu_is_named_only_where_it_is_the_cause(cpu_s, requests,
     assert ("10.0.0.7" in str(diagnosis)) == ("many-handshakes" in codes)
     documents.infos["n2"] = without_key_names(documents.infos["n2"])
     assert documents.diagnosis() == diagnosis
+
+
+@pytest.mark.parametrize(("cpu_s", "code"), [(0.02, "busy"), (0.2, "hot-key")])
+def test_a_slow_node_that_is_idle_does_not_blame_a_key(cpu_s, code):
+    documents, notices = Documents(3), list(causes({"zephyr_event_loop_lag_seconds": 0.3}, 0))
+    documents.infos["n2"].update(
+        notices=notices, notice_codes=notice_codes(notices), hot_key_ratio=0.6,
+        recent=[{"seconds": 2.0, "cpu_s": cpu_s, "requests": 100}],
+    )  # fmt: skip
+    assert documents.diagnosis().findings[0]["code"] == code
+
+
+def test_a_limit_of_open_files_comes_with_the_share_of_the_clients():
+    documents = with_connections(100, LimitOrigin("setting"))
+    notices = list(causes({"process_open_fds": 990, "process_max_fds": 1024}, 0))
+    documents.infos["n2"].update(notices=notices, notice_codes=notice_codes(notices))
+    [found] = documents.diagnosis().findings
+    assert found["summary"] == "n2 is near its limit of open files"
+    assert all(part in str(found["evidence"]) for part in ("1024 file descriptors", "Clients of n2 have 100"))
+    assert all(part in found["next_step"] for part in ("/proc/PID/fd", "ulimit -n"))

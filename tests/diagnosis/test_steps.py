@@ -107,3 +107,23 @@ def test_a_node_that_uses_etcd_unlike_the_others_stays_the_headline_when_they_re
     documents.infos["n1"]["setup"]["contacts"] = [contact("foreign-id", member="n2")]
     documents.sees("n1", "n2", disconnected_s=30).sees("n2", "n1", disconnected_s=30)
     assert documents.found() == ["settings-differ"]
+
+
+def step_without_etcd(reason, revision):
+    documents = Documents(3)
+    documents.views["n2"]["etcd"] = {"state": "unreachable", "since_s": 60, "revision": revision, "reason": reason}
+    for other in ("n1", "n3"):
+        documents.views[other]["etcd"].update(since_s=60)
+    return next(found["next_step"] for found in documents.diagnosis().findings if found["code"] == "node-without-etcd")
+
+
+@pytest.mark.parametrize("reason", ["timed out", "Connection refused", "Socket closed"])
+def test_nobody_is_told_to_start_an_etcd_that_other_nodes_reach(reason):
+    assert step_without_etcd(reason, 5).startswith("Other nodes reach etcd, so check --etcd on n2 ")
+
+
+@pytest.mark.parametrize(
+    "reason", ["permission denied", "user name is empty", "authentication failed", "Unwrap failed"]
+)
+def test_a_step_that_lets_a_new_node_into_etcd_gives_both_readings(reason):
+    assert step_without_etcd(reason, 0).endswith("If not, correct --etcd or --cluster.")

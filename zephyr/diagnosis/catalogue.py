@@ -28,7 +28,7 @@ def admitting(step: str, otherwise: str, subject: str = "{nodes} [is/are]") -> s
     return f"If {subject} meant to share data with the other nodes, {step}. If not, {otherwise}."
 
 
-KEEP_APART = "copy no keyring, and give the newer of the two clusters another --cluster"
+KEEP_APART = "copy no keyring, and give another --cluster to the one of the two whose data can be lost"
 FORGET_SEEDS = "remove each cluster's addresses from the --join of the other"
 
 

@@ -61,7 +61,7 @@ def request_outlook(survey: Survey) -> Outlook:
     if failing_reasons(survey):
         return outlook("fail", "Some requests are failing.")
     if survey.node_id in states.off_clock:
-        return outlook("may-fail", f"Writes through {survey.name(survey.node_id)} fail while its clock is wrong.")
+        return outlook("may-fail", f"Writes through {survey.name(survey.node_id)} may fail while its clock is wrong.")
     if not group.can_spare(weak):
         return outlook("may-fail", f"Some requests may fail, because they cannot count on {survey.names(weak)}.")
     former, lost = survey.own["ring"]["former"], survey.own["ring"]["former_lost"]

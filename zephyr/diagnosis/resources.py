@@ -17,13 +17,15 @@ from zephyr.protocol.model import NodeId
 
 CPU_SHARE = 0.5
 """From this share of a core on, it matters what a node spends its time on."""
+THROTTLED_CPU_SHARE = 0.08
+"""The same for a node that is slow. It is just below the least that a container is usually given."""
 HOT_SHARE = 0.5
 HANDSHAKE_SHARE = 0.5
 """Handshakes for each request. One costs several times as much as a request."""
 EVENTS_MIN_PER_S = 20
 """Fewer requests or handshakes do not explain a lack of CPU time."""
-_NEAR_ITS_CONNECTIONS = "of its limit for connections"
-"""The end of a node's notice."""
+_NEAR_ITS_CONNECTIONS, _NEAR_ITS_FILES = "of its limit for connections", "file descriptors"
+"""The ends of a node's notices."""
 
 
 class _Source(NamedTuple):
@@ -64,7 +66,7 @@ def with_connection_users(survey: Survey, found: Finding) -> Finding:
         if use["largest_client"] and any(text.endswith(_NEAR_ITS_CONNECTIONS) for text in survey.infos[node]["notices"])
     }
     if not uses:
-        return found
+        return _with_file_users(survey, found)
     evidence = [
         f"{survey.name(node)} has {use['open']} of {use['limit']} connections, as set by "
         f"{_SOURCES[use['limited_by']].words}. The largest client, {use['largest_client']}, has "
@@ -75,6 +77,17 @@ def with_connection_users(survey: Survey, found: Finding) -> Finding:
     largest = max(uses.values(), key=lambda use: use["largest_client_open"] or 0)["largest_client"]
     summary = "{nodes} [is/are] near [its/their] limit of connections" if uses.keys() == set(found["nodes"]) else ""
     step = f"Check whether the client at {largest} leaks connections. If all are needed, {_ways_to_raise(uses)}."
+    return finding(survey, "limit-near", found["nodes"], evidence, summary=summary, next_step=step)
+
+
+def _with_file_users(survey: Survey, found: Finding) -> Finding:
+    """The limit of connections fits into that of open files. So if only the latter is near, others use many too."""
+    if not all(_NEAR_ITS_FILES in text for text in found["evidence"]):
+        return found
+    uses = {node: use for node, use in _connection_uses(survey).items() if node in found["nodes"]}
+    evidence = [*found["evidence"], *(f"Clients of {survey.name(it)} have {use['open']}" for it, use in uses.items())]
+    summary = "{nodes} [is/are] near [its/their] limit of open files"
+    step = f"List them with `ls -l /proc/PID/fd`. If all are needed, {_SOURCES['open-files'].how_to_raise}."
     return finding(survey, "limit-near", found["nodes"], evidence, summary=summary, next_step=step)
 
 
@@ -116,7 +129,8 @@ def of_cpu_users(survey: Survey) -> Iterator[Cause]:
 
 def _is_short_of_cpu(info: Info, cpu_share: float) -> bool:
     """Judge by slowness too, because a throttled container gets little CPU time."""
-    return cpu_share >= CPU_SHARE or any(item["code"] == "busy" for item in info["notice_codes"])
+    is_slow = any(item["code"] == "busy" for item in info["notice_codes"])
+    return cpu_share >= (THROTTLED_CPU_SHARE if is_slow else CPU_SHARE)
 
 
 def _has_requests(survey: Survey) -> bool:

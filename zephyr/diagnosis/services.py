@@ -8,7 +8,7 @@ from statistics import median
 
 from zephyr.diagnosis.catalogue import Cause, finding
 from zephyr.diagnosis.survey import Survey, is_starting
-from zephyr.etcd.reasons import REASONS, next_step, reason_of
+from zephyr.etcd.reasons import REASONS, next_step, reason_of, step_beside_others
 from zephyr.protocol.model import NodeId
 from zephyr.replication.skew import SKEW_MAX_MS
 
@@ -38,15 +38,17 @@ def of_etcd(survey: Survey) -> Iterator[Cause]:
     text = min(by_reason, key=lambda item: (not reason_of(item).names_a_cause, REASONS.index(reason_of(item))))
     reason, age_s = reason_of(text), max(away_s.values())
     never_connected = [node_id for node_id in away_s if survey.views[node_id]["etcd"]["revision"] == 0]
-    step = next_step(text, has_worked=len(never_connected) < len(away_s))
+    has_worked = len(never_connected) < len(away_s)
     is_noticed = max(connected_s.values(), default=0.0) >= ETCD_NOTICED_S
     blamed = [node_id for node_id in away_s if is_noticed and away_s[node_id] >= ETCD_NOTICED_S]
     summary = reason.headline if reason.names_a_cause else ""
     if connected_s and (blamed := blamed or never_connected):
+        step = step_beside_others(text, has_worked=has_worked)
         found = finding(survey, "node-without-etcd", blamed, evidence, age_s=age_s, summary=summary, next_step=step)
         yield Cause(found, away_s)
         return
     summary = summary or ("etcd is failing, or some nodes cannot reach it" if connected_s else "")
+    step = next_step(text, has_worked=has_worked)
     found = finding(survey, "etcd-unavailable", (), evidence, age_s=age_s, summary=summary, next_step=step)
     yield Cause(found, survey.rows)
 

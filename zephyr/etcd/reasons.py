@@ -34,6 +34,11 @@ AT_START = "not asked yet"
 SILENT_ADDRESS_ADVICE = "; if that lasts, correct --etcd before a restart"
 """The end of a node's notice about one address."""
 _REPAIR = "Get etcd running, or repair the network to it. Nodes reconnect by themselves."
+_ROUTE = "Other nodes reach etcd, so check --etcd on {nodes} and the route from there, as `zephyr doctor` does."
+_IF_IT_BELONGS = (
+    "Do that only if this node is meant to use that etcd, and to share data with the nodes of its --cluster there. "
+    "If not, correct --etcd or --cluster."
+)
 _CORRECT = "If etcd is running, correct --etcd. A new cluster can also do without etcd, with --etcd none on all nodes."
 
 CLOSED = EtcdReason(
@@ -46,7 +51,7 @@ CLIENT_CERTIFICATE = EtcdReason(
     "client-certificate", ("Unwrap failed", "_ALERT_BAD_CERTIFICATE", "_ALERT_CERTIFICATE_", "_ALERT_UNKNOWN_CA"),
     "etcd refuses a client certificate",
     "Give --etcd-cert and --etcd-key a certificate that has not expired, from an authority that etcd trusts.",
-    "it refuses this node's certificate, or the lack of one",
+    "it refuses this node's certificate, or the lack of one", _IF_IT_BELONGS,
 )  # fmt: skip
 OTHER = EtcdReason(
     "other", (), "etcd cannot be used",
@@ -69,13 +74,16 @@ REASONS = (
     EtcdReason(
         "password-needed", ("user name is empty", "authentication is enabled"), "etcd demands a password",
         "Set --etcd-user and --etcd-password, and restart one node at a time.",
-        "authentication is enabled, and this node has no user"),
+        "authentication is enabled, and this node has no user", _IF_IT_BELONGS),
     EtcdReason(
         "password-refused", ("authentication failed", "invalid auth token", "revision of auth store is old"),
-        "etcd refuses a user or password", "Check --etcd-user and --etcd-password, and that etcd still has that user."),
+        "etcd refuses a user or password", "Check --etcd-user and --etcd-password, and that etcd still has that user.",
+        first_step=_IF_IT_BELONGS),
     EtcdReason(
         "permission-denied", ("permission denied",), "etcd denies access to the cluster's keys",
-        "Give the role of --etcd-user permission to read and write the prefix /zephyrcache/."),
+        "Give the role of --etcd-user permission to read and write the prefix /zephyrcache/NAME/, where NAME is the "
+        "--cluster. Without that setting, the prefix is /zephyrcache/.",
+        first_step=_IF_IT_BELONGS),
     EtcdReason(
         "certificate-expired", ("certificate has expired", "authority, has expired"),
         "The certificate of etcd has expired",
@@ -152,6 +160,11 @@ def next_step(text: str, *, has_worked: bool = True) -> str:
     """Return what to do about a reason. `has_worked` tells whether the node has used etcd with its settings."""
     reason = reason_of(text)
     return reason.step if has_worked else f"{reason.step} {reason.first_step}".rstrip()
+
+
+def step_beside_others(text: str, *, has_worked: bool) -> str:
+    """Return the step for some `{nodes}`, while others use etcd. Nobody should restart an etcd that is healthy."""
+    return next_step(text, has_worked=has_worked).replace(_REPAIR, _ROUTE)
 
 
 def explained(text: str, place: str = "", *, has_worked: bool = True) -> str:
