@@ -62,7 +62,11 @@ LINES = {
     "connection-refused": [unavailable("connect: Connection refused (111)")],
     "connection-closed": [unavailable("Socket closed"), unavailable("recvmsg: Connection reset by peer")],
     "call-ended": [unavailable("Internal error from Core")],
-    "no-answer": [_reason("a:1", _rpc_error(grpc.StatusCode.DEADLINE_EXCEEDED, "")), unavailable("No route to host")],
+    "no-answer": [
+        _reason("a:1", _rpc_error(grpc.StatusCode.DEADLINE_EXCEEDED, "")),
+        unavailable("No route to host"),
+        unavailable("tcp handshaker shutdown"),
+    ],
     "other": [refused("what a later etcd may say")],
 }
 """By code, the lines that the client and the choice of a cluster make."""

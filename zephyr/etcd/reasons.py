@@ -142,8 +142,11 @@ REASONS = (
         "call-ended", ("Internal error from Core",), DOWN, _REPAIR,
         "the call ended before its request was sent"),
     EtcdReason(
-        "no-answer", ("timed out", " is unreachable", "No route to host", "FD Shutdown", "without a response"), DOWN,
-        _REPAIR, first_step=_CORRECT),
+        "no-answer", (
+            "timed out", " is unreachable", "No route to host", "FD Shutdown", "handshaker shutdown",
+            "without a response",
+        ),
+        DOWN, _REPAIR, first_step=_CORRECT),
     OTHER,
 )  # fmt: skip
 
