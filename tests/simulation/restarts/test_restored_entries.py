@@ -376,3 +376,10 @@ def test_a_forced_stop_includes_a_member_without_a_state_folder(monkeypatch):
     assert sorted(cluster.files) == ["n1", "n3"]
     start_and_sync(cluster, *cluster.hosts)
     assert read(cluster, KEY) == b"old"
+
+
+@pytest.mark.nightly
+def test_the_ledger_knows_a_cluster_that_is_founded_after_a_wipe_while_its_last_member_stays_away():
+    run = RestartsRun(76)
+    assert red_texts(run.run()) == []
+    assert sum("by n2: no node knew a ring" in line for line in run.simulation.log if "ring-proposed" in line) == 1

@@ -75,7 +75,7 @@ RequestFact: TypeAlias = Literal[
     "version without its value", "flush runs",
 ]  # fmt: skip
 ClusterFact: TypeAlias = Literal["split brain", "founder", "evicted", "ring changes", "fault"]
-"""`founder`: the key was written before a ring that a stranger had founded, without etcd, met that of the members."""
+"""`founder`: the key was written before a ring that a stranger had founded met that of the members."""
 ReportFact: TypeAlias = Literal[
     "nobody can know", "one replica", "second owner absent", "cache full", "clocks stood still"
 ]

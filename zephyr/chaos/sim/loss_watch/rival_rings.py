@@ -5,7 +5,8 @@
     founder           before a stranger founded a cluster, or before its ring met that of the members
     nobody can know   in a cluster of which no process, file or kept record was left when another was founded
 
-A *stranger* runs without etcd, and was never a member or has no state folder. It finds all members down.
+A *stranger* runs without etcd, and was never a member or has no state folder. Or it has no state file, and etcd was
+wiped. It finds all members down.
 """
 
 from __future__ import annotations
@@ -43,8 +44,9 @@ class RivalRings:
         in_use = {record.created_unix_ms for record in records.values()}
         found: list[tuple[int, Fact]] = []
         if self._known and not self._known.issuperset(in_use):
-            if len(in_use) == 1 and self._has_only_strangers():
-                self.of_strangers |= in_use
+            running = {it.created_unix_ms for host, it in records.items() if self._simulation.is_running(host)}
+            if len(running) == 1 and self._has_only_strangers():
+                self.of_strangers |= running
             found += [(cluster, "nobody can know") for cluster in self._known - self._remembered()]
         self._known |= in_use
         if len(meeting := in_use | self._in_use) > 1 and meeting & self.of_strangers:
@@ -59,8 +61,11 @@ class RivalRings:
 
     def _has_only_strangers(self) -> bool:
         simulation = self._simulation
+        if simulation.settings.etcd:
+            processes = [item for item in simulation.nodes.values() if not item.stopped]
+            return simulation.etcd.was_wiped and not any(item.loaded_file for item in processes)
         may_remember = self._members if simulation.settings.state_dir else ()
-        return not simulation.settings.etcd and not any(map(simulation.is_running, may_remember))
+        return not any(map(simulation.is_running, may_remember))
 
     def _remembered(self) -> set[int]:
         """Return the clusters of which a process or a file is left, even a state file that a node has loaded."""
