@@ -19,6 +19,7 @@ from tests.support.simulation.restarts import (
     write,
     write_without,
 )
+from zephyr.chaos.sim.admin import debug_cluster
 from zephyr.node import shutdown
 from zephyr.protocol.events import Departure, DrainRequested, EvictionRequested, StopRequested
 from zephyr.protocol.model import Failure, FlushRequest, ReadRequest, ScanCursor, ScanRequest
@@ -431,8 +432,9 @@ def test_without_etcd_a_node_that_was_away_at_the_full_stop_may_start_first():
     fill(cluster)
     stop_and_save(cluster, "n1")
     stop_and_save(cluster, "n2", "n3")
-    begin(cluster, "n1", wait_s=10)
-    assert "its state file names" in cluster.node("n1").readiness()[0]
+    begin(cluster, "n1", wait_s=30)
+    assert get(cluster, KEYS[0]) is Failure.UNAVAILABLE
+    assert debug_cluster(cluster, "n1")["findings"][0]["code"] == "members-awaited"
     start_and_sync(cluster, "n2", "n3")
     assert [get(cluster, key) for key in KEYS] == KEYS
 
