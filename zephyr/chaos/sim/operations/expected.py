@@ -23,7 +23,6 @@ EXPECTED_FAILURES: Final[dict[str, str]] = {
     # A drained node is ready once it reaches the owners of half of the slots, before it has heard the other sole owner.
     "3-one-copy drain:n1 etcd-stop term:n2 term:n3 term:n1 start-all term:n2": "unserved",
     # A new owner has saved no slot that it was still fetching, so a second owner's file waits for the absent third.
-    "4 term:n3 drain:n3 add@copy term-all@copy+ start:n4 start-all stop@loading": "unserved",
     "4-no-etcd add kill:n4 term-all@copy+ start-all kill:n3@loading term-all kill:n1@stopping": "unserved",
 }
 
