@@ -234,6 +234,18 @@ def test_a_living_member_that_never_learns_of_the_switch_does_not_hold_it_for_ev
     assert side.poll(1 + SWITCH_MAX_S).step == "settled"
 
 
+@pytest.mark.parametrize("state_dir", ["", "/state"])
+@pytest.mark.parametrize("staying", ["", "n1", "n3"])
+def test_the_last_member_to_leave_without_saving_does_not_wait_for_the_switch(staying, state_dir):
+    side = ProposingMember(*IDS, "n5", record=SWITCH, state_dir=state_dir)
+    side.gossip.progress.publish(SWITCH.version, is_copying=False)
+    side.gossip.show(COPY, 0, "n4")
+    side.gossip.is_leaving = staying != "n1"
+    for node_id in {"n2", "n3", "n5"} - {staying}:
+        side.gossip.says(node_id, "left")
+    assert (side.poll(1) is None) is bool(staying or state_dir)
+
+
 def test_copying_does_not_end_before_a_dead_new_owner_is_removed():
     side = changing(COPY)
     side.gossip.says("n5", "dead")

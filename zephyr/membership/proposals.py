@@ -49,7 +49,8 @@ STEP_ASK_S = 0.25
 more rarely."""
 SWITCH_MAX_S = 30.0
 """Limit of the wait for a live member that does not learn of a step. The change then goes on, because the other members
-refuse the requests of such a member."""
+refuse the requests of such a member. The last member to leave does not wait at all: it would exit before it could give
+up its place, and the next nodes would have to take the ring over."""
 
 
 class RingProposer:
@@ -247,7 +248,8 @@ class RingProposer:
         waits = progress.own.ring_version != record.version or (is_copy and progress.own.is_copying) or bool(awaited())
         # The step does not wait for the dead. But a dead new owner is removed first, and never read.
         waits |= is_copy and not all(self._swim.is_live(item) for item in record.ids if item != own)
-        if not waits or (not is_copy and not self._turns.wait_until(self._step_since_s + SWITCH_MAX_S, now)):
+        limit_s = 0.0 if self._removals.is_last_to_leave(record) else SWITCH_MAX_S
+        if not waits or (not is_copy and not self._turns.wait_until(self._step_since_s + limit_s, now)):
             progress.unwatch("step")
             return True
         if self._turns.stands_by(record.ids, self._step_since_s, now):

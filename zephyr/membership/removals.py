@@ -77,6 +77,10 @@ class MemberRemovals:
         removed = [item for item in removed if item not in lost]
         return removed, [item for item in lost if item in self.evictions or not self._may_share_stop(item)], pings
 
+    def is_last_to_leave(self, record: RingRecord) -> bool:
+        """Return whether all members have left the ring that this node is in, and it has no state folder."""
+        return not self._settings.state_dir and all(map(self._has_ended, record.ids))
+
     def _may_share_stop(self, node_id: NodeId) -> bool:
         """Return whether a member may have saved in a full stop that this node has missed, and is about to join.
 
