@@ -1,6 +1,7 @@
 """When a member proposes a change of the ring, and which."""
 
 import pytest
+from msgspec.structs import replace
 
 from tests.support.membership.fake_sources import SETTINGS, SHAPE, member, ring
 from tests.support.membership.proposers import COPY, IDS, SWITCH, ProposingMember, changing
@@ -235,12 +236,13 @@ def test_a_living_member_that_never_learns_of_the_switch_does_not_hold_it_for_ev
 
 
 @pytest.mark.parametrize("state_dir", ["", "/state"])
-@pytest.mark.parametrize("staying", ["", "n1", "n3"])
+@pytest.mark.parametrize("staying", ["", "n1", "n3", "n4"])
 def test_the_last_member_to_leave_without_saving_does_not_wait_for_the_switch(staying, state_dir):
     side = ProposingMember(*IDS, "n5", record=SWITCH, state_dir=state_dir)
     side.gossip.progress.publish(SWITCH.version, is_copying=False)
     side.gossip.show(COPY, 0, "n4")
     side.gossip.is_leaving = staying != "n1"
+    side.gossip.change("n4", member=replace(member("n4"), state="serving" if staying == "n4" else "leaving"))
     for node_id in {"n2", "n3", "n5"} - {staying}:
         side.gossip.says(node_id, "left")
     assert (side.poll(1) is None) is bool(staying or state_dir)

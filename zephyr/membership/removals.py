@@ -78,8 +78,11 @@ class MemberRemovals:
         return removed, [item for item in lost if item in self.evictions or not self._may_share_stop(item)], pings
 
     def is_last_to_leave(self, record: RingRecord) -> bool:
-        """Return whether all members have left the ring that this node is in, and it has no state folder."""
-        return not self._settings.state_dir and all(map(self._has_ended, record.ids))
+        """Return whether this node has left without saving, and no member of either ring stays that has the data."""
+        if self._settings.state_dir or not all(map(self._has_ended, record.ids)):
+            return False
+        former = [self._swim.status(item) for item in leaving_ids(record) if not self._has_ended(item)]
+        return all(status is not None and status.member.state == "leaving" for status in former)
 
     def _may_share_stop(self, node_id: NodeId) -> bool:
         """Return whether a member may have saved in a full stop that this node has missed, and is about to join.
