@@ -148,6 +148,15 @@ def test_readings_go_on_after_a_gap_and_are_a_share_of_the_lease_time_apart():
         assert watch.on_pause(LongPause(now_s + 8, 0, 8), FIRST).since_unix_ms == at(now_s) + known_ms - DRIFT
 
 
+@pytest.mark.parametrize("rumoured", [("c",), ("b",)], ids=["a member that was heard", "a late packet"])
+def test_what_a_node_learns_as_a_split_heals_does_not_shorten_its_cut(rumoured):
+    node = Watched()
+    node.lose("b")
+    node.run(4 * LEASE_S)
+    node.lose(*rumoured)
+    assert node.see(REMOVED).since_unix_ms == at(20) - DRIFT
+
+
 def test_a_time_before_all_readings_is_dated_by_the_oldest():
     node = Watched()
     node.silent["b"] = -3

@@ -5,7 +5,8 @@ they have removed it. `zephyr.replication.repair.stale_check` then looks for the
 
 A node cannot tell a cut from the death of the others. So each suspicion begins an outage, which has no effect unless
 this node loses its place. A cut began after the last packet from any suspect. Further suspects make that time more
-exact, until they are half of the ring.
+exact, until they are half of the ring. But when a split heals, the other side's rumours make suspects of members that
+were heard all the while. So a cut began no later than the long silence of the members that have kept their places.
 
 A node whose clocks have stood still notices nothing. So losing its place is itself evidence of an outage, unless it is
 leaving, has handed its data over for a drain, or meets a forked ring. That outage began at most `--lease-ttl` of
@@ -18,7 +19,7 @@ from __future__ import annotations
 
 from collections import deque
 from math import inf
-from typing import Final
+from typing import Final, NamedTuple
 
 from zephyr.config import Settings
 from zephyr.gossip.swim import Swim
@@ -33,6 +34,14 @@ READINGS_MAX: Final = 128
 READINGS_PER_LEASE: Final = 5
 
 
+class _Silence(NamedTuple):
+    """When a member's silence was noticed, and what was known of it then."""
+
+    noticed_s: float
+    heard_s: float
+    place: Place | None
+
+
 class _Silences:
     """The members that were silent for long enough to have removed this node, during the last outage."""
 
@@ -40,21 +49,23 @@ class _Silences:
         self.was_half = False
         """Whether half of the ring or more was silent at some time."""
         self._long_s = long_s
-        self._open: dict[NodeId, tuple[float, Place | None]] = {}
-        """Each silent member -> when that was noticed, and its place then."""
-        self._long: dict[NodeId, Place] = {}
+        self._open: dict[NodeId, _Silence] = {}
+        self._long: dict[NodeId, _Silence] = {}
 
-    def follow(self, silent: list[NodeId], record: RingRecord, now: Instant) -> None:
-        """Note which members are silent now."""
-        for node_id, (since_s, place) in self._open.items():
-            if place is not None and now.monotonic_s - since_s > self._long_s:
-                self._long[node_id] = place
-        self._open = {item: self._open.get(item) or (now.monotonic_s, record.owner_place(item)) for item in silent}
+    def follow(self, silent: dict[NodeId, float], record: RingRecord, now: Instant) -> None:
+        """Note which members are silent now, and when each was last heard."""
+        for node_id, silence in self._open.items():
+            if silence.place is not None and now.monotonic_s - silence.noticed_s > self._long_s:
+                self._long[node_id] = silence
+        self._open = {
+            node_id: self._open.get(node_id) or _Silence(now.monotonic_s, heard_s, record.owner_place(node_id))
+            for node_id, heard_s in silent.items()
+        }
 
-    def has_any_in(self, record: RingRecord) -> bool:
-        """Return whether one of them has the same place in a record."""
-        places = [(place, record.owner_place(node_id)) for node_id, place in self._long.items()]
-        return any(later is not None and later.since == place.since for place, later in places)
+    def of_members_in(self, record: RingRecord) -> list[_Silence]:
+        """Return the silences of those that have the same place in a record."""
+        places = [(silence, record.owner_place(node_id)) for node_id, silence in self._long.items()]
+        return [it for it, later in places if later and it.place and later.since == it.place.since]
 
 
 class OutageWatch:
@@ -108,7 +119,7 @@ class OutageWatch:
         if record is None or unnoticed is not None or (last is not None and not last.has_stayed(self._own_id, record)):
             self._last, outage = None, last or unnoticed
             if last is not None and unnoticed is not None and record is not None:
-                self._silences.follow([], record, now)
+                self._silences.follow({}, record, now)
                 outage = self._extended(last, unnoticed, record, now)
             return None if outage is None else outage._replace(has_lost_place=True)
         members = [row for row in view.members if row.in_ring]
@@ -118,7 +129,7 @@ class OutageWatch:
         if last is None or not (last.is_pause or self._is_cut_off):
             last = self._cut([row.member.id for row in silent if row.gossip != "left"], record) or last
         self._last, self._is_cut_off = last, 2 * len(silent) >= len(members)
-        self._silences.follow([row.member.id for row in silent], record, now)
+        self._silences.follow({row.member.id: self._heard_s(row.member.id) for row in silent}, record, now)
         self._silences.was_half |= self._is_cut_off
         self._ends_s = inf if silent else min(self._ends_s, now.monotonic_s + self._lasts_s)
         return None
@@ -147,16 +158,22 @@ class OutageWatch:
         silences, both = self._silences, last.joined(unnoticed)
         if last.is_pause:  # As if it had lasted until now.
             return last._replace(doubted_unix_ms=max(last.doubted_unix_ms, now.unix_ms - CLOCK_DRIFT_MAX_MS))
-        if not silences.has_any_in(unnoticed.record):
+        if not silences.of_members_in(unnoticed.record):
             return unnoticed
-        is_cut = silences.has_any_in(record)
-        if is_cut and silences.was_half:
-            return last
-        return both._replace(since_unix_ms=min(last.since_unix_ms, unnoticed.since_unix_ms), is_pause=not is_cut)
+        staying, since_ms = silences.of_members_in(record), last.since_unix_ms
+        if (heard_s := max([silence.heard_s for silence in staying], default=-inf)) > -inf:
+            since_ms = min(since_ms, self._earliest_unix_ms(heard_s))
+        if staying and silences.was_half:
+            return last._replace(since_unix_ms=since_ms)
+        return both._replace(since_unix_ms=min(since_ms, unnoticed.since_unix_ms), is_pause=not staying)
+
+    def _heard_s(self, node_id: NodeId) -> float:
+        status = self._swim.status(node_id)
+        return -inf if status is None else status.heard_s
 
     def _cut(self, suspects: list[NodeId], record: RingRecord) -> Outage | None:
         """Return the outage that began when this node last heard one of the members that it suspects."""
-        heard_s = max((status.heard_s for status in map(self._swim.status, suspects) if status), default=-inf)
+        heard_s = max(map(self._heard_s, suspects), default=-inf)
         if heard_s == -inf or record.owner_place(self._own_id) is None:
             return None
         since_ms = self._earliest_unix_ms(heard_s)
