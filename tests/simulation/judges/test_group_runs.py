@@ -11,12 +11,14 @@ FAULTS = (
     "kill", "pause", "partition", "clock", "a missed lease within the skew", "a call during a ring change", "flush",
     "eviction", "restart", "a full group",
 )  # fmt: skip
+SEED_OF_CLOCKS_AHEAD = 79
+"""Half of its faults are of that kind. Only two of the first seeds have it at all, among nine or ten kinds."""
 
 
 @pytest.mark.nightly
 def test_the_first_seeds_meet_each_kind_of_fault_while_groups_are_in_use():
     missing = {f"met {fault}" for fault in FAULTS}
-    for seed in range(3, 40):
+    for seed in (SEED_OF_CLOCKS_AHEAD, *range(3, 40)):
         report = new_run(seed).run()
         assert report.red == [], seed
         missing -= {verdict.name for verdict in report.verdicts}

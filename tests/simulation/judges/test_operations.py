@@ -90,10 +90,11 @@ def test_it_is_red_if_a_drain_is_reported_as_a_loss(monkeypatch):
             "3-no-etcd term:n2 pause:n3 drain:n1 stop@switch start:n2 resume term:n2@copy",
             Excuse.STALE_AFTER_MISSED_STOP,
         ),
-        ("3 add kill:n3@copy etcd-stop@copy kill:n1 pause:n4 etcd-start cut-etcd:n2@switch", Excuse.CUT_OFF_OWNER),
+        ("4 etcd-stop kill:n3 kill:n4 pause:n1 start:n3 etcd-start nothing resume", Excuse.CUT_OFF_OWNER),
+        ("4 kill:n1 term:n2@copy+ term-all@copy+", Excuse.KILL_AND_RESTART),
+        ("3-no-folder term:n1 term-all start:n1@switch", Excuse.OWNERS_KILLED),
         ("3-no-etcd term:n2 pause:n3 drain:n1 stop@switch start:n2 resume term:n2@copy", Excuse.MISSED_STOP),
         ("3-one-copy pause:n1 resume pause:n1@switch", Excuse.UNCHECKED_OWNER),
-        ("3-no-etcd pause:n1 resume kill:n2 stop start-all term-all@checking+ start-all", Excuse.UNKNOWN_WRITE),
         ("3-no-etcd suspend:n1 resume", Excuse.UNREPAIRED_OWNER),
     ],
     ids=lambda item: getattr(item, "name", item),
@@ -157,6 +158,12 @@ def test_a_member_that_has_slept_through_a_takeover_makes_no_rival_record(moment
 def test_a_new_node_takes_no_ring_over_from_a_drained_owner_whose_successor_is_suspected():
     steps = "drain:n2 drain:n1@switch stop@copy+ start-all pause:n3@checking add@checking"
     assert played(f"3-no-etcd {steps}").failure == ""
+
+
+@pytest.mark.nightly
+def test_two_quick_stops_after_a_kill_keep_the_value_that_an_unknown_write_has_superseded():
+    result = played("3-no-etcd pause:n1 resume kill:n2 stop start-all term-all@checking+ start-all")
+    assert (result.failure, Excuse.UNKNOWN_WRITE in result.excuses) == ("", False)
 
 
 @pytest.mark.nightly
