@@ -66,6 +66,22 @@ def test_a_cluster_that_is_founded_when_nothing_is_left_of_the_last_one_need_not
     assert (result.failure, result.excuses - {Excuse.UNKNOWN_WRITE}) == ("", {Excuse.OWNERS_KILLED})
 
 
+@pytest.mark.parametrize(
+    ("text", "excuses"),
+    [
+        (
+            "4 kill:n1 term:n2@copy+ term-all@copy+",
+            {Excuse.OWNERS_KILLED, Excuse.LATE_HAND_OFF, Excuse.KILL_AND_RESTART},
+        ),
+        ("3-no-folder term:n1 term-all start:n1@switch", {Excuse.OWNERS_KILLED}),
+    ],
+    ids=["a stop after a second loss", "a start as the last node leaves"],
+)
+def test_a_stop_that_loses_owners_is_excused_and_its_report_is_true(text, excuses):
+    result = played(text)
+    assert (result.failure, result.excuses) == ("", excuses)
+
+
 def test_a_full_stop_without_state_folders_loses_everything_and_must_report_it(monkeypatch):
     result = played("3-no-folder term-all")
     assert (result.failure, result.excuses) == ("", {Excuse.OWNERS_KILLED})
@@ -91,8 +107,6 @@ def test_it_is_red_if_a_drain_is_reported_as_a_loss(monkeypatch):
             Excuse.STALE_AFTER_MISSED_STOP,
         ),
         ("4 etcd-stop kill:n3 kill:n4 pause:n1 start:n3 etcd-start nothing resume", Excuse.CUT_OFF_OWNER),
-        ("4 kill:n1 term:n2@copy+ term-all@copy+", Excuse.KILL_AND_RESTART),
-        ("3-no-folder term:n1 term-all start:n1@switch", Excuse.OWNERS_KILLED),
         ("3-no-etcd term:n2 pause:n3 drain:n1 stop@switch start:n2 resume term:n2@copy", Excuse.MISSED_STOP),
         ("3-one-copy pause:n1 resume pause:n1@switch", Excuse.UNCHECKED_OWNER),
         ("3-no-etcd suspend:n1 resume", Excuse.UNREPAIRED_OWNER),
