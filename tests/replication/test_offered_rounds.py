@@ -165,17 +165,26 @@ def test_a_proposal_in_doubt_is_written_again_with_its_receipts_and_never_declin
     assert (peers.value, failures(peers), peers.replies[0].signal) == (b"10", [UNKNOWN], Signal.NONE.value)
 
 
-def test_a_proposal_without_a_known_witness_does_not_succeed_behind_a_plain_write():
+def failures_behind_a_plain_write(last_reply):
     peers = proposing(offer(quorum="quorum"), offer(SECOND_ID))
     promise(peers)
     peers.answer("n2", FENCED)
-    peers.answer("n3", LOST)
+    peers.answer("n3", last_reply)
     peers.call(WriteRecord(KEY, pack_record(write_at(1), b"7")))
     while not peers.asked:
         peers.wait(0.001)
     promise(peers)
     peers.answer(*peers.asked, Recalled(VERSION_ZERO, b"", ()))
-    assert failures(peers) == [UNKNOWN, UNKNOWN], "the second reply includes the first update, which may run again"
+    return failures(peers)
+
+
+def test_a_proposal_without_a_known_witness_does_not_succeed_behind_a_plain_write():
+    found = failures_behind_a_plain_write(LOST)
+    assert found == [UNKNOWN, UNKNOWN], "the second reply includes the first update, which may run again"
+
+
+def test_a_proposal_succeeds_behind_a_plain_write_if_a_witness_lacked_only_the_body():
+    assert failures_behind_a_plain_write(Refusal(Status.NO_BODY)) == ["", ""]
 
 
 def test_a_reply_that_does_not_fit_leaves_a_receipt_with_only_its_id():

@@ -201,6 +201,8 @@ class Accept(QuorumWrite):
         self.receipts = receipts
         self.is_confirmed = False
         """Whether a peer has acknowledged the record."""
+        self.has_witness = False
+        """Whether an owner has lacked only the body. It has kept the receipts, although it does not acknowledge."""
         self.awaits_ring = False
         """Whether the cause of a conflict was the ring, and not another round."""
         self.fenced_ids = b""
@@ -334,8 +336,10 @@ class Accept(QuorumWrite):
     def take_failure(self, owner: NodeId, status: int, reason: str) -> None:
         """Do not give up on an owner that lacks only the body."""
         QuorumWrite.take_failure(self, owner, status, reason)
-        if status == Status.NO_BODY and is_head(self.record):
-            self.states[owner] = OwnerState.FETCHING
+        if status == Status.NO_BODY:
+            self.has_witness = True
+            if is_head(self.record):
+                self.states[owner] = OwnerState.FETCHING
 
     def store_here(self, now: Instant) -> None:
         """Cast the vote. It counts even if a newer record has arrived, whose round must have read another voter."""

@@ -35,8 +35,10 @@ class Proposal:
         """The ballots under which a replica may have the record, in ascending order."""
         self.is_unconfirmed = False
         """Whether it is unknown if any quorum had the base. The record may then have missed an acknowledged write."""
-        self.lacks_witness = False
-        """Whether it has offers, and no witness is known to have their receipts. They may then have run elsewhere."""
+        self.needs_receipts = False
+        """Whether it has offers, and no witness has acknowledged it. Each accept then carries their receipts."""
+        self.has_witness = False
+        """Whether a witness has those receipts all the same. Otherwise the offers may have run elsewhere."""
 
     def add_ballot(self, ballot: Version) -> None:
         """Get ready for a write under this ballot. The record has the first one already."""
@@ -58,7 +60,7 @@ class Proposal:
             return Recovery.INQUIRE  # A rival may have built on the record, or may have overwritten it unseen.
         if found > self.ballots[-1]:
             # That is a plain write, which counts as having come just after the round.
-            return Recovery.INQUIRE if self.lacks_witness else Recovery.SUCCEED
+            return Recovery.INQUIRE if self.needs_receipts and not self.has_witness else Recovery.SUCCEED
         if mark > self.ballots[-1]:
             return Recovery.WRITE_TOMBSTONE  # Likewise, but it is gone, and no older copy may return.
         return Recovery.WRITE_AGAIN

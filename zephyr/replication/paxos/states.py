@@ -410,9 +410,9 @@ class Accepting(RoundState):
         round_.set_in_doubt(proposal)
         record = proposal.record
         # Once a witness has the receipts, the fence of another one is void.
-        needs_witness = proposal.lacks_witness or len(proposal.ballots) == 1
+        needs_witness = proposal.needs_receipts or len(proposal.ballots) == 1
         receipts = receipts_of(round_.queue.batch, proposal.outcomes, record) if needs_witness else None
-        proposal.lacks_witness = receipts is not None
+        proposal.needs_receipts = receipts is not None
         request = WriteRequest(round_.queue.key, None if record_is_tombstone(record) else b"")
         request.quorum, request.trace = _strictest_quorum(round_.queue.batch, read.placement), read.request.trace
         if receipts is not None and round_.context.id in receipts.witnesses:
@@ -421,7 +421,7 @@ class Accepting(RoundState):
                 self._drop_fenced(fenced_ids, now)
                 return
             receipts.witnesses = read.placement.peers
-            proposal.lacks_witness = False
+            proposal.needs_receipts = False
         round_.waits.reserve(record_expanded_bytes(record))
         if read.is_local:
             FastAccept(read, request, self._on_written, record, receipts).start(now)
@@ -439,7 +439,8 @@ class Accepting(RoundState):
             round_.succeed(proposal.outcomes, write, now)
             return
         proposal.is_unconfirmed = write.is_fast and not write.is_confirmed
-        proposal.lacks_witness = proposal.lacks_witness and not write.is_confirmed
+        proposal.needs_receipts = proposal.needs_receipts and not write.is_confirmed
+        proposal.has_witness = proposal.has_witness or write.has_witness
         if not write.may_be_applied:
             self._take_back()
         if write.fenced_ids and not write.may_be_applied:
