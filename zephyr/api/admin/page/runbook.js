@@ -189,7 +189,7 @@ export const RUNBOOK = {
     ["text", "The network works, but the two sides have different keys or belong to different clusters. First find out whether n5 belongs here, because with your keyring it would serve your keys. Compare the settings on a machine of each side:"],
     ["commands", "zephyr config show --config /etc/zephyr/zephyr.toml"],
     ["item", "If it belongs here, correct the setting that the finding names. A keyring needs no restart. If you were rotating a key, go back to the last step that all nodes had completed."],
-    ["item", "If it belongs to another cluster, give the newer cluster another `--cluster`, and keep their `--join` lists apart."],
+    ["item", "If it belongs to another cluster, give another `--cluster` to the one of the two whose data can be lost, and keep their `--join` lists apart."],
     ["item", "If n5 is not running at all, a node of another cluster has taken its address."],
   ],
   "stranger-refused": [
