@@ -53,5 +53,6 @@ def test_top_shows_the_last_minute_unless_it_has_too_few_misses():
     assert shown(1) == [
         "Misses (last minute): 100 % evicted",
         "100 % of the misses are of evicted keys; more memory would help",
+        "First see at /debug#prefixes what fills the memory",
     ]
     assert shown(MINUTE_STEPS)[0] == "Misses (since start): 75 % not known, 25 % evicted"

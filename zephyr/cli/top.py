@@ -132,6 +132,8 @@ def miss_lines(now: Cluster) -> list[str]:
         if count
     )
     lines = [f"Misses ({'last minute' if misses['is_recent'] else 'since start'}): {shares}", misses["conclusion"]]
+    if misses.get("needs_memory"):
+        lines.append("First see at /debug#prefixes what fills the memory")
     return [printable(line) for line in lines if line]
 
 

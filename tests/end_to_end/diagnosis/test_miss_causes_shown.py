@@ -88,4 +88,6 @@ async def test_the_page_names_the_cause_of_each_key_and_draws_the_conclusion(sta
     )
     if PICTURES_FOLDER:
         await page.locator(".misses").screenshot(path=f"{PICTURES_FOLDER}/misses.png")
+    await page.locator(".misses").get_by_role("link", name="what fills the memory").click()
+    await expect(page.locator(".prefixes table")).to_be_in_viewport()
     assert seen.complaints == []

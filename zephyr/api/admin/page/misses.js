@@ -1,6 +1,7 @@
 /** Why reads miss: the misses of the cluster by cause, and the conclusion that the node has drawn. */
 
 import { html, nothing, svg } from "./vendor/lit-html.js";
+import { sectionLink } from "./sections.js";
 import { count, share } from "./words.js";
 
 const NAMES = { expired: "expired", evicted: "evicted", deleted: "deleted", flushed: "flushed", unknown: "not known" };
@@ -19,6 +20,7 @@ export function misses({ link }) {
     html`<li class=${number ? cause : "none"}>
       <span class="swatch" aria-hidden="true"></span>${NAMES[cause]}: <b>${share(number / total)}</b>
     </li>`;
+  const step = summary.needs_memory ? html`First see ${sectionLink("prefixes", "what fills the memory")}.` : nothing;
   return html`<div class="beside-title">
       <p class="quiet">
         ${count(total)} ${total > 1 ? "misses" : "miss"}
@@ -29,5 +31,5 @@ export function misses({ link }) {
     <ul class="legend">
       ${rows.map(item)}
     </ul>
-    ${summary.conclusion ? html`<p class="conclusion"><b>${summary.conclusion}.</b></p>` : nothing}`;
+    ${summary.conclusion ? html`<p class="conclusion"><b>${summary.conclusion}.</b> ${step}</p>` : nothing}`;
 }
