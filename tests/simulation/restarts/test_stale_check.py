@@ -167,8 +167,9 @@ def test_a_value_that_one_other_owner_has_is_not_dropped():
 
 
 @pytest.mark.parametrize("keeps_place", [True, False], ids=["same place", "new place"])
-def test_an_owner_that_has_restarted_is_a_witness_only_in_its_old_place(keeps_place):
-    cluster = cluster_of(shutdown_delay=0.1)
+@pytest.mark.parametrize("version", [features.HEIRS - 1, features.HEIRS])
+def test_an_owner_that_has_restarted_is_a_witness_only_in_its_old_place(version, keeps_place):
+    cluster = cluster_of(shutdown_delay=0.1, version_max=version)
     leave_only_at(cluster, [ELSEWHERE], "n1")
     sleep_until_removed(cluster, "n1")
     if not keeps_place:
@@ -229,17 +230,22 @@ def test_hints_from_before_the_pause_bring_no_deleted_value_to_a_restarted_owner
     assert found(cluster, DELETED) == []
 
 
-def test_a_slot_that_has_gone_to_a_new_node_keeps_no_older_value_during_the_join():
-    cluster = cluster_of()
+@pytest.mark.parametrize("lost", [(), ("n2", "n3")], ids=["no loss", "a loss, for which the cleanup keeps the slot"])
+def test_a_slot_that_has_gone_to_a_new_node_keeps_no_older_value_during_the_join(lost):
+    cluster, keys = cluster_of(), [b"key-%d" % number for number in range(100)]
+    write(cluster, keys, quorum="all")
     sleep_until_removed(cluster, "n1")
-    cluster.start("n4")
+    cluster.start_nodes("n4", "n5", "n6")
     until_removed(cluster, "n1")
     cluster.copy_s = 5.0
+    for node_id in lost:
+        cluster.crash(node_id)
+    cluster.until(lambda: not set(lost) & set(cluster.node("n4").record.ids))
     cluster.resume("n1")
     node = cluster.node("n1")
     cluster.until(lambda: node.stale_check.stage == "catching up")
-    owned = [key for key in DELETED + KEPT if "n1" in node.ring.owners(key_slot(key))]
-    assert [key for key in DELETED + KEPT if node.store.stored(key_slot(key), key)] == owned != DELETED + KEPT
+    owned = [key for key in keys if "n1" in node.ring.owners(key_slot(key))]
+    assert [key for key in keys if node.store.stored(key_slot(key), key)] == owned != keys
 
 
 def test_deletions_that_are_forgotten_while_the_node_catches_up_stay_deleted():

@@ -57,6 +57,14 @@ def slept_through_a_stop(count=3, sleepers=("n1",), *, has_etcd=True, **options)
     return cluster, written
 
 
+def restart_beside_the_sleeper(cluster):
+    cluster.start_nodes("n2", "n3")
+    cluster.until(lambda: not cluster.is_running("n1") or cluster.is_serving(cluster.hosts))
+    if not cluster.is_running("n1"):  # The stop has named it, so it has saved too.
+        cluster.restart("n1")
+    cluster.until(lambda: cluster.is_serving(cluster.hosts))
+
+
 def outlived_the_others(count=3, dead=("n2", "n3"), **options):
     """They really die, during a pause that is too short for a removal."""
     cluster = filled_cluster(count, **options)
@@ -102,13 +110,17 @@ def test_the_members_that_have_saved_during_the_pause_return_with_all_their_writ
     cluster.wait(GRACE_S / 2)
     assert cluster.node("n1").record.ids == ("n1", "n2", "n3")
     assert cluster.ask("n1", ReadRequest(KEYS[0])).failure is not None
-    cluster.start_nodes("n2", "n3")
-    cluster.until(lambda: not cluster.is_running("n1") or cluster.is_serving(cluster.hosts))
-    if not cluster.is_running("n1"):  # The stop has named it, so it has saved too.
-        cluster.restart("n1")
-    cluster.until(lambda: cluster.is_serving(cluster.hosts))
+    restart_beside_the_sleeper(cluster)
     assert values(cluster, written) == {b"new"}
     assert not notes(cluster, "values-dropped")
+
+
+def test_state_files_without_a_kept_ring_outrank_the_sleeper_too():
+    cluster, written = slept_through_a_stop(has_etcd=False)
+    cluster.ring_files.clear()  # Release 0.9.0 wrote none.
+    cluster.wait(GRACE_S / 2)
+    restart_beside_the_sleeper(cluster)
+    assert values(cluster, written) == {b"new"}
 
 
 def test_without_etcd_the_saved_stop_does_not_undo_a_ring_that_the_sleeper_has_made():
