@@ -132,6 +132,8 @@ class Swim:
         pace = GOSSIP_PACES[settings.gossip_profile]
         self.table = table = MemberTable(rng, pace.probe_interval_s)
         """For this package and its simulation. Other packages use the queries."""
+        self.keeps_generation = False
+        """Whether a recorded stop names this generation. A later one would count as this node's return."""
         self._timers = timers = Timers()
         self._outbox = outbox = GossipOutbox(settings, member.id, table, timers, sync=self._sync, merge=self._merge)
         self._health = variant.health(pace)
@@ -510,7 +512,8 @@ class Swim:
         """Move all timers by a pause of this process, so that the pause does not count as any member's silence.
 
         The local health also gets worse by one. During a pause of `DUPLICATE_TIMEOUT_S` or more, another process may
-        have taken its id. This node therefore continues as a later generation than that process.
+        have taken its id. This node therefore continues as a later generation than that process, unless it
+        `keeps_generation`.
         """
         self._timers.shift(gap_s)
         for record in self.table.live:
@@ -518,7 +521,7 @@ class Swim:
                 record.suspicion.shift(gap_s)
         self._health.on_pause(gap_s)
         self._prober.log.on_pause()
-        if gap_s >= DUPLICATE_TIMEOUT_S:
+        if gap_s >= DUPLICATE_TIMEOUT_S and not self.keeps_generation:
             self._own.renew(replace(self._own.member, epoch=max(now.unix_ms, self._own.member.epoch + 1)), 0, now)
 
     def _sync(self, *, by_join: bool) -> bytes:

@@ -371,6 +371,7 @@ class Shutdown:
                 return self._propose(now)
             case "finish writes":
                 self._is_recorded, self._state_ends_s = True, now.monotonic_s + FINISH_S
+                control.swim.keeps_generation = True
             case "retire":
                 control.ownership.retire()
                 self._reconciler.proposer.hurry()  # The ring of a full stop has waited for this.

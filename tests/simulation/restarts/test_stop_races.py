@@ -253,3 +253,17 @@ def test_a_node_that_connects_just_after_a_full_stop_is_told_of_it():
     node = cluster.node("n1")
     effects = node.handle(PeerConnected(cluster.node("n2").swim.member), cluster.instant("n1"))
     assert any(isinstance(effect, SendPeer) and node.record.text in effect.arguments for effect in effects)
+
+
+@pytest.mark.parametrize("count", [1, 3])
+def test_nodes_that_wake_during_their_full_stop_are_not_back_from_it(count):
+    cluster = filled_cluster(count)
+    hosts = list(cluster.nodes)
+    cluster.order("n1", StopRequested(hold=True))
+    cluster.until(lambda: len(cluster.files) == count)
+    for host in hosts:
+        cluster.pause(host, 6.0)
+    cluster.wait(8)
+    for host in filter(cluster.is_running, hosts):
+        cluster.leave(host)
+    assert_restart_keeps_all(cluster, hosts)
