@@ -171,3 +171,22 @@ def test_a_write_succeeds_if_its_head_expires_before_the_owners_have_the_body(tt
     assert client.run(client.first, [b"hset", KEY, b"new", b"value"], [b"pexpire", KEY, b"%d" % ttl_ms]) == [1, 1]
     assert client.run(client.first, [b"hset", KEY, b"next", b"value"], [b"hlen", KEY]) == [1, 1]
     assert client.run(client.outsider, [b"hlen", KEY]) == [1]
+
+
+def test_a_fetch_ends_if_the_eviction_for_its_next_page_takes_its_own_key(monkeypatch):
+    client = LargeHashClient()
+    cluster, evicted = client.cluster, []
+    cluster.restart(client.third)
+    store = cluster.node(client.third).store
+
+    def awaits_room(memory):
+        if memory is store.memory and not evicted:
+            evicted.append(KEY)
+            store.lose(key_slot(KEY), KEY)
+        return False
+
+    monkeypatch.setattr(type(store.memory), "awaits_room", awaits_room)
+    cluster.until(lambda: evicted and not cluster.node(client.third).readiness())
+    assert client.run(client.first, hset({b"after": b"1"})) == [1]
+    cluster.wait(1)
+    assert held(cluster.node(client.third)) == FIELDS | {b"after": b"1"}

@@ -239,7 +239,7 @@ class BodyFetcher:
             self._parked[task], task.progress_s = None, inf
         elif lack.snapshot is None or lack.snapshot.revision != task.pinned or self._should_move(task):
             self._ask(task, holding, head, now)
-        elif self._store.memory.awaits_room():
+        elif self._store.memory.awaits_room() or bodies.lacking.get(key) is not lack:  # It may have evicted this key.
             self._schedule(task, now.monotonic_s + ROOM_WAIT_S)
         else:
             self._call(task, PullSnapshot(key, task.pinned, lack.snapshot.start), 0, now)
