@@ -78,3 +78,20 @@ def test_a_read_starts_a_scan_as_soon_as_the_list_of_a_finished_healing_is_used_
     assert rebalancing.is_copying is is_copying
     assert not rebalancing.read_copies.admit(SLOT, READ_KEY, record_at(2, 5 * VALUE), at(9))
     assert rebalancing.read_copies.awaits_scan is not is_copying
+
+
+@pytest.mark.parametrize("writes", [0, 5])
+def test_a_read_starts_a_scan_if_that_list_has_only_keys_in_use_and_lacks_later_writes(full, writes):
+    rebalancing, holders, used_ms = full.rebalancing, full.rebalancing.holders, at(8).unix_ms
+    holders.ring_changed(NEW_RING, RING_TWO, OLD_RING, is_new=True)
+    in_use = dict(list(entries(full).items())[:20])
+    assert all(full.store.note_use(SLOT, key, used_ms, used_ms) for key in in_use)
+    page = [SlotPart(SLOT, in_use, [])]
+    assert not holders.admits(page)
+    holders.see("n2", RING_TWO, page)
+    holders.end_scan()
+    for number in range(writes):
+        full.store.apply(SLOT, b"{slot}later-%d" % number, record_at(8, VALUE), used_ms, is_needed=True)
+    assert full.store.memory.surplus.front() in in_use
+    assert not rebalancing.read_copies.admit(SLOT, READ_KEY, record_at(2, 5 * VALUE), at(9))
+    assert rebalancing.read_copies.awaits_scan is (writes > 0)

@@ -66,16 +66,15 @@ class SurplusCopies:
         self._fresh_bytes = int(memory_bytes * FRESH_SHARE)
         self._unused = _SurplusQueue()
         self._used = _SurplusQueue()
-        self.write_bytes_left: int | None = None
-        """How much more may be written before the list is outdated. None while the cluster heals, because all owners
+        self.written_bytes = 0
+        self.write_bytes_max: int | None = None
+        """How much may be written before the list is outdated. None while the cluster heals, because all owners
         then evict their surplus copies first."""
 
     def ends_with_write(self, size_bytes: int) -> bool:
         """Count a write to a full store. Return whether the list is outdated now."""
-        if self.write_bytes_left is None:
-            return False
-        self.write_bytes_left -= size_bytes
-        return self.write_bytes_left < 0
+        self.written_bytes += size_bytes
+        return self.write_bytes_max is not None and self.written_bytes > self.write_bytes_max
 
     def add(self, slot: int, versions: dict[Key, Version], *, is_third: bool) -> None:
         """List the values of a slot of which another owner keeps these versions, unless they are newer here."""

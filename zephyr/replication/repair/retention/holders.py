@@ -103,15 +103,15 @@ class CopyHolders:
     def count_for_reads(self, *, is_copying: bool) -> bool:
         """Begin a surplus scan, unless surplus copies are known or healing has its own. Return whether one began."""
         is_healing = is_copying and not self._is_for_reads
-        if self.stage is not RetentionStage.ROOMY and (is_healing or self._has_surplus()):
+        if self.stage is not RetentionStage.ROOMY and (is_healing or self._has_current_surplus()):
             return False
         self._begin_scan()
-        self._surplus.write_bytes_left = self._store.memory.headroom_bytes
+        self._surplus.write_bytes_max = self._store.memory.headroom_bytes
         return True
 
     @property
     def _is_for_reads(self) -> bool:
-        return self._surplus.write_bytes_left is not None
+        return self._surplus.write_bytes_max is not None
 
     def _forget(self) -> None:
         memory = self._store.memory
@@ -121,6 +121,12 @@ class CopyHolders:
     def _has_surplus(self) -> bool:
         surplus = self._store.memory.surplus
         return surplus is not None and surplus.front() is not None
+
+    def _has_current_surplus(self) -> bool:
+        """A list lacks all that was written since its scan. So one that is down to keys in use may hide better ones."""
+        memory = self._store.memory
+        has_aged = self._surplus.written_bytes > memory.headroom_bytes
+        return memory.evicts_surplus_next() if has_aged else self._has_surplus()
 
     def _begin_scan(self) -> None:
         self.stage, self._surplus = RetentionStage.COUNTING, self._store.memory.new_surplus()
