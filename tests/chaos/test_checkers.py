@@ -267,6 +267,17 @@ def test_a_process_never_reads_less_than_it_has_read():
     assert Story().put("a", 0).get("a", 1, 0.1).delete(2).get(None, 3).is_green("monotonic-reads")
 
 
+def test_a_read_sets_no_bound_across_a_further_loss_before_the_cluster_has_recovered_from_too_many():
+    def story(*records):
+        return Story().add(*records).put("a", 6).unknown_put("b", 7).get("b", 8, 7.2).get("a", 11, 6.1)
+
+    too_many, further = [Fault("kill", ("n1",), 2, 3), Fault("kill", ("n2",), 4, 5)], Fault("kill", ("n3",), 9, 10)
+    assert not story(*too_many, further).is_red("monotonic-reads"), "n3 may have been the last former owner"
+    assert story(*too_many, Recovered(5.5), further).is_red("monotonic-reads")
+    assert story(*too_many).is_red("monotonic-reads")
+    assert story(further).is_red("monotonic-reads")
+
+
 # --- resurrection -------------------------------------------------------------------------------------
 
 

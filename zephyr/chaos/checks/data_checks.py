@@ -293,10 +293,13 @@ def check_read_your_writes(facts: Facts) -> Verdict:
 
 def check_monotonic_reads(facts: Facts) -> Verdict:
     """Check that no process reads an older version than it has read before."""
-    verdict = Verdict("monotonic-reads")
+    verdict, eras_s = Verdict("monotonic-reads"), facts.read_eras_s()
     for operations in facts.by_key.values():
         absences = None if facts.may_miss else _Absences(facts, operations)
-        reads = _judged_reads(verdict, facts, operations)
+        reads = [
+            kept._replace(era=bisect_right(eras_s, kept.operation.completed_s))
+            for kept in _judged_reads(verdict, facts, operations)
+        ]
         raised = [
             _Raise(read.completed_s, read.process, era, read.version, read)
             for read, _, era in reads

@@ -99,6 +99,15 @@ class Facts:
         """Return `eras_s` for some of the losses."""
         return eras(self.history, losses, self.run.replicas, self._lone)
 
+    def read_eras_s(self) -> list[float]:
+        """Return `eras_s`, with each further loss before the next recovery.
+
+        The ring changes until then, and a read may have asked only the last of the former owners.
+        """
+        recovered_s = [item.at_s for item in self.history.recoveries]
+        first_s = {bisect_right(recovered_s, at_s): at_s for at_s in reversed(self.eras_s)}
+        return sorted({at_s for at_s, _ in self.losses if at_s >= first_s.get(bisect_right(recovered_s, at_s), inf)})
+
     def _facts_of(self, operation: Operation) -> list[Fact]:
         facts: dict[Fact, bool] = {
             "weak quorum": not self.is_strict(operation),

@@ -133,7 +133,8 @@ class RecordedSimulation(Simulation):
     def _on_stopped(self, simulated: SimulatedNode) -> None:
         """Record a node that left. It must hand over or save its data, unless the scenario keeps it from that.
 
-        A node with a state folder can always save, so it counts as killed only if its drain timeout has run out.
+        A node with a state folder can always save, so it counts as killed only if its drain timeout has run out. Its
+        copies are lost as soon as it says that it has left, which is shortly before its exit.
         """
         node_id, at_s = simulated.node.settings.id, min(simulated.signalled_s, self.now_s)
         if simulated.has_handed_off:
@@ -143,7 +144,7 @@ class RecordedSimulation(Simulation):
         else:
             assert self._was_forced(node_id, at_s), f"{node_id} has exited without saving or handing off"
             is_lost = not self.settings.state_dir or has_timed_out(self.now_s - at_s, self.settings.drain_timeout)
-            self._down[node_id] = ("kill", self.now_s) if is_lost else ("leave", at_s)
+            self._down[node_id] = ("kill", min(simulated.left_s, self.now_s)) if is_lost else ("leave", at_s)
 
     def _was_forced(self, node_id: NodeId, since_s: float) -> bool:
         """Return whether a fault has touched a stop, or the node has had neither a folder nor an heir."""
@@ -268,6 +269,8 @@ class RecordedSimulation(Simulation):
                         done(self.outcomes.pop((simulated.address, request_id)))
                 case PublishView():
                     self._sample(simulated)
+                    if simulated.node.swim.is_leaving:
+                        simulated.left_s = min(simulated.left_s, self.now_s)
                 case Stop():
                     self._on_stopped(simulated)
                     self.at(self.now_s, lambda: self._disconnect(simulated.address))
