@@ -99,6 +99,8 @@ SLOW_COPY_SHARE = 0.3
 """Share of runs in which new owners need seconds to copy their slots."""
 COPY_MAX_S = 0.5
 """Longest time for one page of slots in these runs. An owner with few keys needs eight pages."""
+HAND_OVER_PAGES = 16
+"""The further pages if a second leave shrinks the ring. `--drain-timeout` allows for them, as with much data."""
 
 
 def node_count(seed: int) -> int:
@@ -128,7 +130,8 @@ class ClaimsRun(RandomFaults):
         """`nodes` 0 selects `node_count` of the seed."""
         count = nodes or node_count(seed)
         ids = [f"n{number}" for number in range(1, count + 1)]
-        settings = settings_of(seed)
+        copy_s = copy_s_of(seed)
+        settings = replace(settings_of(seed), drain_timeout=SETTINGS.drain_timeout + HAND_OVER_PAGES * copy_s)
         run = Run(
             scenario="claims",
             nodes=tuple(ids),
@@ -143,7 +146,7 @@ class ClaimsRun(RandomFaults):
             replay=replay_command(seed, count),
         )
         self.simulation = RecordedSimulation(seed, settings=settings, run=run)
-        self.simulation.copy_s = copy_s_of(seed)
+        self.simulation.copy_s = copy_s
         super().__init__(self.simulation, ids, FAULTS_END_S)
         self.keys = [b"plain-%d" % number for number in range(PLAIN_KEYS)]
         self.keys += [b"deleted-%d" % number for number in range(DELETED_KEYS)]
