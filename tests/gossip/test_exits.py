@@ -43,6 +43,16 @@ def test_seen_by_one_of_several_it_shortens_nothing():
     assert one.swim.table.members["a"].suspicion.exit_deadline_s is None
 
 
+@pytest.mark.parametrize("is_refused", [False, True])
+def test_a_member_that_may_still_reach_the_suspect_tells_it_of_the_suspicion(is_refused):
+    one = GossipMember("a", "b", "c")
+    if is_refused:
+        ended(one)
+    one.hear("b", Exit("a", EPOCH, "b"), news=True)
+    effects = one.hear("b", Suspect("a", EPOCH, 0, "b"), news=True)
+    assert [to for to, _ in one.said(effects, Suspect)] == ([] if is_refused else ["a:2"])
+
+
 def test_of_two_members_one_reporter_is_all_there_is():
     one = GossipMember("a")
     ended(one)

@@ -83,6 +83,9 @@ class SuspicionHandler:
             message.id, message.accuser, min_s=min_s, timeout_s=timeout_s, expected=expected,
             pause_s=self._health.paused_s, now=now,
         )  # fmt: skip
+        if entry.exit_observers and not entry.is_refused:
+            # Gossip may be slower than `exit_suspicion`. Unlike the reporters, this node may still reach the suspect.
+            self._pings.ping(entry)
         for share in SHOW_SUSPICION_SHARES:
             self._timers.at(now.monotonic_s + share * min_s, self._show_suspicion, (entry, suspicion))
         self._timers.at(entry.suspicion.deadline_s, self.suspicion_due, entry)
