@@ -267,3 +267,20 @@ def test_nodes_that_wake_during_their_full_stop_are_not_back_from_it(count):
     for host in filter(cluster.is_running, hosts):
         cluster.leave(host)
     assert_restart_keeps_all(cluster, hosts)
+
+
+@pytest.mark.parametrize("options", [{}, {"etcd": ()}], ids=["etcd", "gossip"])
+def test_a_node_that_wakes_during_its_stop_leaves_its_successor_in_place(options):
+    cluster = filled_cluster(4, join=gossip_seeds(4), **options)
+    cluster.leave("n3")
+    cluster.until(lambda: cluster.node("n3").swim.keeps_generation)
+    cluster.stop("n3")
+    cluster.start("n3", "elsewhere")
+    cluster.until(lambda: not cluster.node("elsewhere").readiness())
+    for key in KEYS:
+        write(cluster, key, b"new")
+    cluster.resume("n3")
+    wait_for_exit(cluster, ["n3"])
+    cluster.wait(3)
+    assert not cluster.nodes["elsewhere"].stopped
+    assert {read(cluster, key) for key in KEYS} == {b"new"}
