@@ -141,7 +141,7 @@ def _seed(text: str) -> int:
 
 def _unreached_moments(arguments: argparse.Namespace, tally: Tally) -> list[str]:
     """Return the moments at which a run of this size should have acted, and has not."""
-    is_enumerated = arguments.depth >= DEPTH_OF_ALL_PHASES and arguments.share == WHOLE
+    is_enumerated = arguments.depth >= DEPTH_OF_ALL_PHASES and arguments.share == WHOLE and not arguments.cluster
     is_sampled = arguments.samples >= SAMPLES_OF_ALL_PHASES and arguments.steps >= SAMPLE_STEPS
     wanted = [f"@{moment}" for moment in MOMENTS] + [f"@{phase}+" for phase in LASTING_PHASES]
     wanted = [*wanted, f"@{STOPPING}"] if is_sampled else wanted if is_enumerated else []
