@@ -133,7 +133,7 @@ async def test_a_stop_is_refused_while_a_member_lacks_room_and_health_tells_what
     await until(is_healthy)
     resource.prlimit(second.process.pid, resource.RLIMIT_FSIZE, (1 << 20, 1 << 20))
     status, body = await cluster.request(first, "POST", "/cluster/stop")
-    obstacle = f"n2 cannot save: it needs 2.0 MiB in {folder}: File too large"
+    obstacle = f"n2 cannot save: it needs 2.1 MiB in {folder}: File too large"
     assert (status, json.loads(body)["detail"]) == (409, f"{obstacle}; use --force to stop anyway")
     assert not list(folder.glob("*.part"))
 

@@ -59,7 +59,8 @@ class Operator:
         step, true = self._step, self._true
         findings = [item for item in (await self.cluster.json(node, "/debug/cluster"))["findings"] if not item["past"]]
         for item in findings:
-            assert item["code"] != UNFINISHED or "next step" in item["next_step"], "the files may all be the same"
+            if item["code"] == UNFINISHED:  # The files may all be the same, so the step must lead on.
+                assert "in the order of docs/security.md" in item["next_step"]
             is_notice = item["code"] in OF_CHANGES and item["severity"] == "info"
             if not is_notice and item["code"] not in {*OF_LOAD, *true, *self._true}:
                 self.false_advice.setdefault((step, item["code"]), item)
