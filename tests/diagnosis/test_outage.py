@@ -201,6 +201,26 @@ def test_an_owner_that_does_not_answer_leads_before_the_requests_that_fail(fault
     assert (lead_of(documents)["code"], lead_of(documents)["severity"]) == (code, "critical")
 
 
+@pytest.mark.parametrize("has_sent_views", [False, True])
+@pytest.mark.parametrize("step", ["copy", "settled"])
+def test_a_leaving_node_may_end_during_a_survey_once_it_has_handed_off(step, has_sent_views):
+    documents = Documents().remove("n5", has_lease=True)
+    documents.rows["n5"]["state"], documents.ring["step"] = "leaving", step
+    del documents.infos["n5"]
+    if not has_sent_views:
+        del documents.views["n5"]
+    said = [problem for problem in documents.diagnosis().problems if problem.startswith("n5 did not")]
+    assert len(said) == (step == "copy")
+    assert step == "copy" or "no-status n5" not in documents.found()
+
+
+def test_a_restarting_node_may_end_between_two_questions():
+    documents = Documents()
+    documents.rows["n5"].update(state="stopping", routable=False, verdict="restarting")
+    del documents.infos["n5"]
+    assert not [problem for problem in documents.diagnosis().problems if problem.startswith("n5 did not")]
+
+
 def test_an_owner_that_left_while_etcd_is_down_is_named():
     documents = stop(Documents(), "n5")
     documents.rows["n5"].update(gossip={"state": "left", "since_s": 9}, etcd={"state": "unreachable"}, verdict="left")

@@ -152,11 +152,11 @@ class Symptoms:
 
     def _of_nodes(self, ids: Iterable[NodeId]) -> Iterator[Symptom]:
         survey = self._survey
-        gone = {member for member, row in survey.rows.items() if row["gossip"]["state"] in ("dead", "left")}
         for node_id in ids:
+            if node_id not in survey.infos and self._may_be_silent(node_id):
+                continue
             if node_id not in survey.views:
-                if node_id not in gone and node_id not in survey.restarting:  # Their silence is expected.
-                    yield self._about("no-status", node_id, f" did not respond: {survey.entries[node_id]['reason']}")
+                yield self._about("no-status", node_id, f" did not respond: {survey.entries[node_id]['reason']}")
                 continue
             etcd, info = survey.views[node_id]["etcd"], survey.infos.get(node_id)
             if etcd["state"] == "unreachable":
@@ -173,6 +173,14 @@ class Symptoms:
                 yield self._about("rebalancing", node_id, f" still has {info['slots_pending']} slots to copy{left}")
             elif not info["ready"]:
                 yield self._about("not-ready", node_id, " is not ready")
+
+    def _may_be_silent(self, member: NodeId) -> bool:
+        """Return whether a member has ended, or may have ended in an orderly way while it was being asked."""
+        survey = self._survey
+        if (row := survey.rows.get(member)) is None:
+            return False
+        has_handed_off = row["state"] == "leaving" and not row["in_ring"] and survey.own["ring"]["step"] == "settled"
+        return has_handed_off or member in survey.restarting or row["gossip"]["state"] in ("dead", "left")
 
     # --- notices --------------------------------------------------------------------------------------
 
