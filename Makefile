@@ -1,6 +1,5 @@
-# Each target installs what it needs into $(VENV). A fresh machine needs only make and Python >= 3.11 with its venv module.
-# 3.15 is the last choice, because no tier runs the tests on it.
-PYTHONS := $(if $(PYTHON),"$(PYTHON)",python3 python3.14 python3.13 python3.12 python3.11 python3.15)
+# Each target installs what it needs into $(VENV). A fresh machine needs only make and Python >= 3.14 with its venv module.
+PYTHONS := $(if $(PYTHON),"$(PYTHON)",python3 python3.15 python3.14)
 VENV ?= .venv
 
 # With COMPILED=1, a target runs in this folder. Its environment has the compiled wheel, and it has links to all of the
@@ -54,9 +53,9 @@ help:
 	@echo "make fuzz         fuzz each parser: SECONDS_EACH=60, ONLY=<targets> for some of them"
 	@echo "make etcd         unpack the distribution's etcd into $(BIN) unless it is on PATH; demo and test do this too"
 	@echo "make browser      test the /debug page in a headless browser, with clusters whose nodes are killed (needs Chromium)"
-	@echo "make redis-clients  test Redis client libraries against three nodes (needs redis-cli, HAProxy, Node.js 20, Go 1.21)"
+	@echo "make redis-clients  test Redis client libraries against three nodes (needs redis-cli, HAProxy, Node.js 26, Go 1.27)"
 	@echo "make redis-failover take four of them through kills, cuts and restarts (also needs root for network namespaces)"
-	@echo "make redis-java-php the same with Lettuce, Jedis and Predis; Laravel, Symfony, NestJS, Redisson and the manual's examples (also needs redis-server, Java 17, Maven, Ruby with redis-rb, and Debian's apt)"
+	@echo "make redis-java-php the same with Lettuce, Jedis and Predis; Laravel, Symfony, NestJS, Redisson and the manual's examples (also needs redis-server, Java 25, Maven 3.10, Ruby with redis-rb, and Debian's apt)"
 	@echo "make redis-suites   run the test suites of redis-py, django-redis and limits (needs redis-server, and root for a network namespace)"
 	@echo "make django-suite   run Django's own tests for cache backends on ours"
 	@echo "make django-redis-suite  run django-redis's tests of its backend on ours"
@@ -191,15 +190,15 @@ JVM := -XX:TieredStopAtLevel=1 -XX:+UseSerialGC
 build/java/.fetched build/redisson/.fetched: build/%/.fetched: tests/redis_clients/%/pom.xml
 	rm -rf $(@D)
 	MAVEN_OPTS="$(JVM) $$MAVEN_OPTS" mvn --batch-mode --quiet --file $< -DoutputDirectory="$(CURDIR)/$(@D)" \
-		org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy-dependencies
+		org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy-dependencies
 	@touch $@
 
 build/java/Application.class: tests/redis_clients/java/Application.java build/java/.fetched
-	javac $(JVM:%=-J%) --class-path '$(@D)/*' -d $(@D) $<
+	javac $(JVM:%=-J%) --release 25 --class-path '$(@D)/*' -d $(@D) $<
 
 REDISSON_CLASSES := build/redisson/Locks.class build/redisson/TaggedLocks.class
 $(REDISSON_CLASSES): build/redisson/%.class: tests/redis_clients/redisson/%.java build/redisson/.fetched
-	javac $(JVM:%=-J%) --class-path '$(@D)/*' -d $(@D) $<
+	javac $(JVM:%=-J%) --release 25 --class-path '$(@D)/*' -d $(@D) $<
 
 build/php/php: tests/redis_clients/php/fetch.sh
 	$< $(@D)
@@ -232,7 +231,7 @@ reference: $(INSTALLED)
 constraints:
 	@deploy/create-venv.sh $(VENV) $(PYTHONS)
 	@$(PIP) uv
-	$(BIN)/uv pip compile --quiet --system-certs --python $(BIN)/python --universal --python-version 3.11 \
+	$(BIN)/uv pip compile --quiet --system-certs --python $(BIN)/python --universal --python-version 3.14 \
 		--no-annotate --custom-compile-command "make constraints" --output-file constraints.txt \
 		$(if $(ONLY),$(ONLY:%=--upgrade-package %),--upgrade) \
 		--all-extras setup.cfg tests/redis_clients/requirements.txt tools/requirements.txt

@@ -1,7 +1,7 @@
 # One node. The first stage has pip and a compiler; what runs has no compiler, and cannot change itself.
 #
 # No BuildKit syntax: it builds with `docker build`, `docker compose` and the docker-compose 1.29 of Debian 12 alike.
-ARG PYTHON_IMAGE=python:3.13-slim-trixie
+ARG PYTHON_IMAGE=python:3.15-slim-trixie
 
 FROM ${PYTHON_IMAGE} AS build
 LABEL org.opencontainers.image.title="ZephyrCache"

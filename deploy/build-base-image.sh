@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds zephyrcache-debian:local from Debian (or Ubuntu) packages. It is a minimal system with only make, Python and
-# its venv module. The stand-in images are built on it, and .ci/bare runs the README's commands in it.
+# its venv module. The stand-in images are built on it.
 #
 #     deploy/build-base-image.sh             # keep an existing image that has these packages
 #     deploy/build-base-image.sh --fresh     # build a new image

@@ -4,9 +4,10 @@
 #
 #     deploy/build-local-images.sh             # keep existing images, but rebuild the node's image from the code
 #     deploy/build-local-images.sh --fresh     # rebuild all images
+#     deploy/build-local-images.sh --python    # build only the stand-in for the public Python image
 #
 # Compiling the node takes some minutes, unless the variable WHEEL names a wheel in dist/, or ZEPHYRCACHE_COMPILED is 0.
-# The node runs on the interpreter that WHEEL_PYTHON names. Default: that of deploy/find-python.sh, or else the distribution's.
+# The node runs on the interpreter that WHEEL_PYTHON names. Default: the public image's version, or else .python-version.
 # The requirements are those of deploy/build-base-image.sh. Do not publish these images, for the same reason.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -22,7 +23,7 @@ fail() { say "$*"; exit 1; }
 exists() { docker image inspect "$1" >/dev/null 2>&1; }
 
 case "${1:-}" in
-    "") fresh="" ;;
+    "" | --python) fresh="" ;;
     --fresh) fresh=yes ;;
     *) fail "unknown argument: $1" ;;
 esac
@@ -60,10 +61,12 @@ build_python() {
     build "$PYTHON_IMAGE" "$BASE_IMAGE" "$context"
 }
 
+python="${WHEEL_PYTHON:-$(deploy/find-python.sh 2>/dev/null || deploy/find-python.sh "$(cat .python-version)")}"
 deploy/build-base-image.sh ${fresh:+--fresh}
+build_python "$python"
+[ "${1:-}" != --python ] || exit 0
 if [ -n "$fresh" ] || ! exists "$ETCD_IMAGE"; then build "$ETCD_IMAGE" "$BASE_IMAGE" --file deploy/Dockerfile.etcd .; fi
 build "$PROXY_IMAGE" "$BASE_IMAGE" deploy/proxies
-build_python "${WHEEL_PYTHON:-$(deploy/find-python.sh 2>/dev/null || echo /usr/bin/python3)}"
 build "$ZEPHYRCACHE_IMAGE" "$PYTHON_IMAGE" --build-arg "WHEEL=${WHEEL:-}" \
     --build-arg "ZEPHYRCACHE_COMPILED=${ZEPHYRCACHE_COMPILED:-}" --file deploy/Dockerfile .
 # Each new image leaves the old one without a name. This removes old ones, except for layers that are still used.

@@ -44,7 +44,7 @@ services:
       context: ..
       dockerfile: deploy/Dockerfile
       args:
-        PYTHON_IMAGE: ${PYTHON_IMAGE:-python:3.13-slim-trixie}
+        PYTHON_IMAGE: ${PYTHON_IMAGE:-python:3.15-slim-trixie}
         ZEPHYRCACHE_COMPILED: ${ZEPHYRCACHE_COMPILED:-}
     scale: 5
     # --scale needs a range of ports and no container_name. Each node takes a free port of the range.

@@ -56,7 +56,7 @@ def rebound_exceptions(source: str) -> Iterator[str]:
 def _is_int_used_as_bool(declared: Type | None, used: Type | None) -> bool:
     declared, used = get_proper_type(declared), get_proper_type(used)
     if isinstance(declared, TupleType) and isinstance(used, TupleType):
-        return any(map(_is_int_used_as_bool, declared.items, used.items))
+        return any(map(_is_int_used_as_bool, declared.items, used.items, strict=False))
     names = [
         kind.type.fullname
         for kind in (declared, used.fallback if isinstance(used, LiteralType) else used)

@@ -46,7 +46,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.12"
+          python-version: "3.15"
       - run: brew install etcd
       - run: make demo ARGS=--once | tee "$RUNNER_TEMP/tour" && grep -qx etcd.embedded "$RUNNER_TEMP/tour"
       - run: make test ARGS="--tier all tests/end_to_end/cli/test_dev.py tests/end_to_end/builds/test_without_linux.py"

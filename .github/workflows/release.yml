@@ -36,11 +36,8 @@ jobs:
           # 3.10 is for the client alone. The last one is the default, which runs the tools.
           python-version: |
             3.10
-            3.11
-            3.12
-            3.13
-            3.15
             3.14
+            3.15
       - uses: azure/setup-helm@v5
       - run: make release PARTS="source wheels image chart site sums"
       - run: make release-check PARTS=artifacts

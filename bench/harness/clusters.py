@@ -319,7 +319,7 @@ class Cluster:
             try:
                 connection.request("GET", "/debug/views")
                 members = json.load(connection.getresponse())["members"]
-            except (OSError, ValueError, KeyError, http.client.HTTPException):
+            except OSError, ValueError, KeyError, http.client.HTTPException:
                 connection.close()  # The node may be starting or paused. The next request connects again.
                 continue
             at_s = time.monotonic()

@@ -66,7 +66,7 @@ class Container:
         """Return what the process holds, or None after `kill`. Raises NotMeasurableError if it exited by itself."""
         try:
             return None if self._pid is None else usage_of(self._pid, int(self.http.rpartition(":")[2]))
-        except (OSError, KeyError):
+        except OSError, KeyError:
             await asyncio.sleep(1)  # Docker learns of the exit a moment later.
             state = (await self._inspect())["State"]
             reason = "was killed for memory" if state["OOMKilled"] else f"exited with code {state['ExitCode']}"

@@ -528,7 +528,7 @@ class Upload(pydantic.BaseModel, strict=True):
     level: Level = Level.LOW
     limit: float = float("inf")
     place: Place = Place(1.0, 2.0)
-    parts: list["Upload"] = []
+    parts: list[Upload] = []
 
 
 def binary_results(data):

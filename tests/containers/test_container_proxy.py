@@ -50,7 +50,7 @@ class Connection:
         """Read up to these bytes. Return nothing if the connection ends first."""
         try:
             return await self.reader.readuntil(end)
-        except (asyncio.IncompleteReadError, ConnectionError):
+        except asyncio.IncompleteReadError, ConnectionError:
             return b""
 
     async def command(self, line: str, end: bytes = b"\r\n") -> bytes:

@@ -140,7 +140,7 @@ def write_python(path: Path, change: str) -> None:
 @pytest.mark.parametrize(
     ("change", "advice"),
     [
-        ("sys.version_info = (3, 10)", "Python 3.11 or later is required"),
+        ("sys.version_info = (3, 13)", "Python 3.14 or later is required"),
         ("sys.modules['ensurepip'] = None", "apt-get install python3-venv"),
     ],
 )
@@ -152,7 +152,7 @@ def test_an_unsuitable_python_is_explained(machine, change, advice):
 
 @pytest.mark.nightly
 def test_a_newer_python_replaces_an_old_one_in_an_unfinished_environment(machine):
-    write_python(machine.path / "python3", "sys.version_info = (3, 10)")
+    write_python(machine.path / "python3", "sys.version_info = (3, 13)")
     (machine.bin / "python").symlink_to(machine.path / "python3")
     (machine.bin.parent / "pyvenv.cfg").touch()
     machine.run("create-venv.sh", machine.bin.parent, "python3", sys.executable)

@@ -97,7 +97,7 @@ def changes(data: bytes) -> bool:
         parser = EventParser(is_chunked=data[:1].isdigit())
         try:
             outcomes.append([event for piece in pieces for event in parser.feed(piece)])
-        except (ValueError, EOFError):
+        except ValueError, EOFError:
             outcomes.append([])
     assert outcomes[0] == outcomes[1]
     assert all(0 <= event.watermark_s <= event.sent_s < math.inf for event in outcomes[0])
@@ -158,7 +158,7 @@ SETTINGS_SEEDS = [
 def key_file(data: bytes) -> bool:
     try:
         keyring = Keyring.parse(readers.decode_text(data, errors="replace"))
-    except (readers.UnclearError, ConfigError):
+    except readers.UnclearError, ConfigError:
         return False
     assert Keyring.parse(b"\n".join(map(base64.b64encode, keyring.keys)).decode()).keys == keyring.keys
     return True

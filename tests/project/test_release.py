@@ -23,7 +23,7 @@ esac"""
 FIRST_ON_NODE_24 = {
     "actions/cache": 5, "actions/checkout": 5, "actions/download-artifact": 7, "actions/setup-go": 6,
     "actions/setup-node": 5, "actions/setup-python": 6, "actions/upload-artifact": 6, "azure/setup-helm": 5,
-    "mamba-org/setup-micromamba": 3,
+    "actions/setup-java": 5, "mamba-org/setup-micromamba": 3,
 }  # fmt: skip
 """The first major version of each action that runs on Node 24. GitHub has retired Node 20."""
 ADVISORY = {f".ci/nightly {job}" for job in ("seeds", "operate-samples", "fuzz", "newest", "kind")}
@@ -174,7 +174,9 @@ def test_no_action_needs_a_retired_runtime():
 def test_the_workflow_has_each_python_of_the_classifiers_up_to_3_15():
     steps = workflow("release")["jobs"]["build"]["steps"]
     [installed] = [step["with"]["python-version"].split() for step in steps if "setup-python" in step.get("uses", "")]
-    assert sorted(installed) == pythons("client") == ["3.10", *pythons(".")]
+    assert sorted(installed) == [pythons("client")[0], *pythons(".")]
+    assert set(pythons(".")) <= set(pythons("client"))
+    assert (ROOT / ".python-version").read_text().split() == pythons(".")[:1]
     assert "3.15" in installed
     searched = re.search(r"^PYTHONS := .*", (ROOT / "Makefile").read_text(), re.MULTILINE)[0]
     assert sorted(re.findall(r"3\.\d+", searched)) == pythons(".")

@@ -23,7 +23,7 @@ ROOT = Path(__file__).parents[2]
 TOOLS = """actionlint apt-get chromium curl docker-compose go haproxy helm javac kind kube-apiserver
     kube-controller-manager kubectl micromamba mvn nginx npm prometheus promtool redis-cli renice wrk"""
 WITHOUT_TESTS = """.ci/bare .ci/engine .ci/kind-images .ci/packages .ci/pythons .ci/wheel
-    build/compiled/.venv/bin/python deploy/build-base-image.sh deploy/create-venv.sh deploy/find-python.sh"""
+    build/compiled/.venv/bin/python deploy/build-local-images.sh deploy/create-venv.sh deploy/find-python.sh"""
 """Programs that set up the machine, or that select no tests of their own."""
 MAKE = '"$REAL_MAKE" --dry-run --directory "$ROOT" "$@" >"$(mktemp -p "$COMMANDS")"'
 FOR_EACH_CHANGE = (

@@ -39,7 +39,7 @@ def verdicts(member: Member) -> list[bool]:
     for source in (through_etcd, through_a_peer, through_gossip):
         try:
             results.append(source(member) == member)
-        except (ValueError, WireError):
+        except ValueError, WireError:
             results.append(False)
     return results
 

@@ -76,8 +76,9 @@ def test_a_write_that_ends_before_its_frame_is_sent_still_reaches_its_owners_and
     assert [(frame.operation, frame.arguments[0]) for frame in sends(effects)] == [(Operation.WRITE, b"key")] * 2
     arguments = effects[0].arguments
     del effects
-    references = sys.getrefcount(arguments)
-    assert references == 2, "only this test holds the call"
+    unshared = [*arguments]
+    references, of_one_holder = sys.getrefcount(arguments), sys.getrefcount(unshared)
+    assert references == of_one_holder, "only this test holds the call"
 
 
 @pytest.mark.parametrize("value_bytes", [1, 5000])

@@ -156,7 +156,7 @@ async def test_a_node_without_a_ring_is_loading_and_in_the_end_sends_away_a_clie
                 redis.send("INFO persistence")
                 try:
                     assert b"loading:1" in await redis.read()
-                except (EOFError, ConnectionError):
+                except EOFError, ConnectionError:
                     return True
                 return False
 

@@ -240,7 +240,7 @@ async def test_the_next_process_warns_if_the_speed_of_the_last_large_save_is_too
     disk = await opened(folder)
     try:
         os.setxattr(folder, "user.test", b"")
-    except (OSError, AttributeError):
+    except OSError, AttributeError:
         pytest.skip("this file system has no extended attributes")
     monkeypatch.setattr(state_disk._ProgressLog, "took_s", 2.0)
     assert disk.time.notices(70 << 20) == []
@@ -264,7 +264,7 @@ async def test_the_next_process_knows_why_a_save_was_incomplete(folder):
     disk = await opened(folder)
     try:
         os.setxattr(folder, "user.test", b"")
-    except (OSError, AttributeError):
+    except OSError, AttributeError:
         pytest.skip("this file system has no extended attributes")
     disk.exit_s = 0
     await disk.save(iter(ITEMS), lambda: 0)

@@ -317,7 +317,7 @@ def test_a_large_body_is_freed_in_slices(monkeypatch):
         counts.append(sum(node.count for node in store.bodies.unfreed.nodes))
         store.bodies.work_slice()
     assert counts[0] == 2000
-    assert max(map(int.__sub__, counts, [*counts[1:], 0])) <= 10 * 8 * 8
+    assert max(map(int.__sub__, counts, [*counts[1:], 0], strict=False)) <= 10 * 8 * 8
 
 
 def test_maps_that_differ_in_very_many_places_are_charged_without_a_look_at_their_leaves(monkeypatch):

@@ -96,6 +96,6 @@ class Wire:
                 reply = read_reply(self._file, _REPLY_TYPES)
         except TimeoutError:
             return SILENT
-        except (OSError, EOFError):
+        except OSError, EOFError:
             return CLOSED
         return reply

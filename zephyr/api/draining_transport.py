@@ -57,7 +57,7 @@ def _tcp_info(transport: Any) -> bytes:
     try:
         option = getattr(socket, "TCP_INFO")  # noqa: B009  # macOS lacks it, and mypyc would stop at the name
         facts: bytes = transport.get_extra_info("socket").getsockopt(socket.IPPROTO_TCP, option, _TCP_INFO_BYTES)
-    except (OSError, AttributeError):
+    except OSError, AttributeError:
         return bytes(_TCP_INFO_BYTES)
     return facts
 

@@ -73,7 +73,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return _complain(_usage_problem(error), EXIT_USAGE)
     except (ZephyrError, click.ClickException) as error:
         return _complain(str(error), EXIT_ERROR)
-    except (KeyboardInterrupt, click.Abort):
+    except KeyboardInterrupt, click.Abort:
         return EXIT_INTERRUPTED
     except io.UnsupportedOperation:
         return _complain("stdin or stdout is closed, and this command needs it", EXIT_ERROR)

@@ -117,7 +117,7 @@ def copy(
         raise click.UsageError(f"--verify only compares; run it without {'--dry-run' if dry_run else '--overwrite'}.")
     warnings: dict[str, None] = {}
     report: KeysReport[Any]
-    results: Generator[Any, None, None]
+    results: Generator[Any]
     with exit_codes(), contextlib.ExitStack() as stack:
         stack.callback(lambda: print_warnings(list(warnings)))
         source = _open(stack, source_urls, from_token or "", timeout_s, warnings.setdefault)
@@ -141,7 +141,7 @@ def copy(
 
 def _dry_run(
     source: CopySource, target: CopyTarget, prefix: bytes, concurrency: int
-) -> tuple[DryRunReport, Generator[KeyResult, None, None]]:
+) -> tuple[DryRunReport, Generator[KeyResult]]:
     """Check the commands first, before the reading of keys adds to the source's statistics."""
     from zephyr.cli.copying.dry_run import check_commands, check_keys  # noqa: PLC0415  # slow
     from zephyr.cli.copying.values import SkippedError  # noqa: PLC0415

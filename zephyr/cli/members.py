@@ -84,7 +84,7 @@ def _direct_infos(rows: Sequence[Mapping[str, Any]], views: Response, timeout_s:
     def ask_one(node_id: str) -> dict[str, Any]:
         try:
             return document_of(clients[node_id].request("GET", "/info"))
-        except (ClientError, CliError):
+        except ClientError, CliError:
             return {}
 
     with ThreadPoolExecutor(CATCH_UP_ASKED_MAX) as pool:

@@ -19,7 +19,8 @@ def signature_of(function: Callable[..., object]) -> inspect.Signature:
         from annotationlib import Format  # noqa: PLC0415
 
         return inspect.signature(function, annotation_format=Format.FORWARDREF)
-    return inspect.signature(function)
+    else:  # noqa: RET505 - without it, mypy calls the line unreachable
+        return inspect.signature(function)
 
 
 def globals_of(function: Callable[..., object]) -> dict[str, Any]:

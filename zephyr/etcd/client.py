@@ -381,7 +381,7 @@ class EtcdClient:
             return StoredRing() if is_foreign else StoredRing(failure=_reason(address, error))
         try:
             return StoredRing(decode_record(response.kvs[0].value).cluster_id if response.kvs else None)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             return StoredRing(failure=f"{address}: its ring record cannot be read")
 
     async def _identify_all(self, addresses: tuple[str, ...]) -> dict[str, int | str]:

@@ -102,5 +102,5 @@ async def _expiry(settings: Settings, endpoint: str) -> datetime | None:
         shown = writer.get_extra_info("ssl_object").getpeercert(binary_form=True)
         writer.transport.abort()
         return parse_certificates(endpoint, ssl.DER_cert_to_PEM_cert(shown).encode())[0].not_valid_after_utc
-    except (OSError, TimeoutError, ConfigError):  # The calls have told why.
+    except OSError, TimeoutError, ConfigError:  # The calls have told why.
         return None

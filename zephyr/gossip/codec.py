@@ -143,7 +143,7 @@ def _check_entry_count(count: int) -> None:
 
 def _encode_entries(entries: tuple[SyncEntry, ...]) -> list[Any]:
     _check_entry_count(len(entries))
-    return [[*map(call, _ENCODERS[SyncEntry], entry)] for entry in entries]
+    return [[*map(call, _ENCODERS[SyncEntry], entry, strict=False)] for entry in entries]
 
 
 _FIELD_CODECS: dict[Any, tuple[Callable[[Any], Any], Callable[[Any], Any]]] = {
@@ -170,7 +170,7 @@ def encode_message(message: GossipMessage) -> bytes:
     Raises WireError("oversized") above `METADATA_BYTES_MAX` or `SYNC_ENTRIES_MAX`.
     """
     kind = type(message)
-    return pack((_NUMBERS[kind], *map(call, _ENCODERS[kind], message)))
+    return pack((_NUMBERS[kind], *map(call, _ENCODERS[kind], message, strict=False)))
 
 
 def message_name(message: bytes) -> str:
@@ -218,7 +218,7 @@ def _kind(number: Any) -> type | None:
 
 def _build(kind: type, values: tuple[Any, ...]) -> Any:
     """Surplus values are ignored. Missing ones take their defaults, or raise TypeError."""
-    return kind(*map(call, _DECODERS[kind], values))
+    return kind(*map(call, _DECODERS[kind], values, strict=False))
 
 
 def _skip(unpacker: Any, count: int) -> None:

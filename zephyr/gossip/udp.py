@@ -66,7 +66,7 @@ class Datagrams:
             try:
                 # One byte above the limit shows that the datagram was longer.
                 packet, source = self._socket.recvfrom(PACKET_BYTES_MAX + 1)
-            except (BlockingIOError, InterruptedError):
+            except BlockingIOError, InterruptedError:
                 return
             except OSError as error:  # Some systems report errors of earlier datagrams here.
                 self._endpoint.counters.send_errors[_errno_name(error)] += 1

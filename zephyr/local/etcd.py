@@ -235,7 +235,7 @@ class EmbeddedEtcd:
                     await asyncio.sleep(POLL_S)
         except TimeoutError:
             raise EtcdError(f"etcd has not stopped within {PAUSE_MAX_S:.0f} s of SIGSTOP") from None
-        except (ProcessLookupError, ChildProcessError):
+        except ProcessLookupError, ChildProcessError:
             raise EtcdError("etcd has exited") from None
 
     def resume(self) -> None:

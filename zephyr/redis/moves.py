@@ -68,7 +68,7 @@ EARLY_EXPIRY_MS_MAX: Final = 500
 _IF_PRESENT: Final = (Condition(is_match=True, versions=()),)
 _IF_ABSENT: Final = (Condition(is_match=False, versions=()),)
 
-Steps: TypeAlias = Generator[Request, Outcome, None]
+Steps: TypeAlias = Generator[Request, Outcome]
 """A generator of requests that sets `KeyMove.reply`, or raises `CommandError` or `MoveError`."""
 
 

@@ -195,7 +195,7 @@ async def _accepts(address: str) -> bool:
     try:
         async with asyncio.timeout(CONNECT_MAX_S):
             _, writer = await asyncio.open_connection(host, port)
-    except (OSError, TimeoutError):
+    except OSError, TimeoutError:
         return False
     writer.close()
     return True

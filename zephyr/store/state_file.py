@@ -367,5 +367,5 @@ class StateReader:
 def _read_header(body: bytes) -> Departure | None:
     try:
         return decode(body, type=Departure)
-    except (DecodeError, ValueError, RecursionError):
+    except DecodeError, ValueError, RecursionError:
         return None

@@ -102,7 +102,7 @@ def check_listener(settings: Settings, name: str) -> None:
     host, port = parse_address(getattr(settings, name))
     try:
         hosts = [str(found[4][0]) for found in socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)]
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         raise refusal(settings, name, OSError(None, f"no address of {host}")) from None
     try:
         open_socket(socket.SOCK_STREAM, preferred(hosts), port).close()

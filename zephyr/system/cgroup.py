@@ -72,5 +72,5 @@ def container_limit_bytes(root: Path) -> int | None:
 def _read(path: Path) -> str:
     try:
         return path.read_text(encoding="ascii").strip()
-    except (OSError, UnicodeDecodeError):
+    except OSError, UnicodeDecodeError:
         return ""

@@ -60,10 +60,7 @@ def clear_interpreter_caches() -> None:
     The attribute cache keeps up to 4,096 names, and C code makes a new name for each lookup. A full collection empties
     the lists of reusable objects.
     """
-    if sys.version_info >= (3, 13):
-        sys._clear_internal_caches()  # noqa: SLF001  # both are documented
-    else:
-        sys._clear_type_cache()  # noqa: SLF001
+    sys._clear_internal_caches()  # noqa: SLF001  # it is documented
     gc.collect()
 
 

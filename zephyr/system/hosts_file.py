@@ -63,5 +63,5 @@ def _is_listed(host: str) -> bool:
         with HOSTS_PATH.open("rb") as file:
             lines = map(bytes.lower, islice(file, LINES_MAX))
             return any(name in line and name in line.partition(b"#")[0].split()[1:] for line in lines)
-    except (FileNotFoundError, PermissionError, IsADirectoryError):
+    except FileNotFoundError, PermissionError, IsADirectoryError:
         return False

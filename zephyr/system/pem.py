@@ -36,7 +36,7 @@ def check_key(file: str, content: bytes, certificate: x509.Certificate, certific
         # Only the public half is used. Validating an RSA key would hold the GIL, and so the event loop, for long.
         key = load_pem_private_key(content, None, unsafe_skip_rsa_key_validation=True)
         is_pair = key.public_key() == certificate.public_key()
-    except (ValueError, TypeError, UnsupportedAlgorithm):
+    except ValueError, TypeError, UnsupportedAlgorithm:
         raise ConfigError(f"{file} is not a complete PEM key without a password") from None
     if not is_pair:
         raise ConfigError(f"{file} is not the key of {certificate_name}")

@@ -385,7 +385,7 @@ class Metrics(Collector):
         try:
             encode, content_type = choose_encoder(accept)
             return encode(self._registry), content_type
-        except (IndexError, TypeError, ValueError):  # prometheus-client raises these for a malformed header
+        except IndexError, TypeError, ValueError:  # prometheus-client raises these for a malformed header
             return generate_latest(self._registry), TEXT_FORMAT
 
     def notices(self) -> list[str]:

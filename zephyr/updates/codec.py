@@ -130,7 +130,7 @@ def unpack_outcome(packed: bytes) -> UpdateOutcome | None:
     """Return the outcome in a receipt, or None if it is malformed."""
     try:
         return _OUTCOME.decode(packed)
-    except (DecodeError, UnicodeDecodeError):
+    except DecodeError, UnicodeDecodeError:
         return None
 
 

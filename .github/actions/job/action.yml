@@ -12,11 +12,11 @@ runs:
       with:
         python-version: |
           3.10
-          3.11
-          3.13
+          3.14
+          3.15
     - uses: actions/setup-node@v5
       with:
-        node-version: "22"
+        node-version: "26"
     - uses: actions/setup-go@v6
       with:
         go-version: stable
@@ -43,9 +43,6 @@ runs:
           build/wheel-made
           build/wheel-sources
         key: wheel-${{ startsWith(inputs.command, '.ci/nightly') && 'nightly' || 'change' }}-${{ hashFiles('zephyr/**', 'setup.*', 'pyproject.toml', 'constraints.txt', '.github/actions/job/action.yml') }}
-    - name: Create the environment for the source
-      shell: bash
-      run: deploy/create-venv.sh .venv python3.11
     # Root installs system packages and makes network namespaces.
     - name: Run the command
       shell: bash

@@ -34,7 +34,7 @@ def ask(node) -> None:
     try:
         connection.request("GET", "/kv/key")
         connection.getresponse().read()
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         pass
     finally:
         connection.close()

@@ -75,7 +75,7 @@ class Machines:
                     return None
             async with self.session.get(f"https://{host}:8080/debug/views") as answer:
                 return {row["id"]: row["http"] for row in (await answer.json())["members"] if row["in_ring"]}
-        except (aiohttp.ClientError, TimeoutError):
+        except aiohttp.ClientError, TimeoutError:
             return None
 
     def close(self) -> None:

@@ -99,7 +99,7 @@ class Subscribers:
     def _unless_disconnected(self, node):
         try:
             yield
-        except (asyncio.IncompleteReadError, ConnectionError):
+        except asyncio.IncompleteReadError, ConnectionError:
             self._wires.pop(node.id, None)
 
 

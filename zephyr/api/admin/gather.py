@@ -201,7 +201,7 @@ class StatusCollector:
             document = await self._get(
                 _QueriedMember(member), f"/debug/certificate/{quote(node_id, safe='')}", Certificate
             )
-        except (NoAnswerError, TimeoutError):
+        except NoAnswerError, TimeoutError:
             return None
         # Only the accuser's own death certificate has a cause.
         is_original = document["member"] == node_id and document["accuser"] == accuser and document["cause"] is not None
@@ -270,7 +270,7 @@ class StatusCollector:
             return json.dumps(
                 {**await self._get(_QueriedMember(member), "/debug/history", NodeHistory), "id": member.id}
             )
-        except (NoAnswerError, TimeoutError):
+        except NoAnswerError, TimeoutError:
             return ""
 
     async def _ask(self, row: MemberView, began_s: float) -> tuple[NodeEntry, str, str]:
@@ -324,7 +324,7 @@ class StatusCollector:
             await asyncio.sleep(0)
         try:
             document = json.loads(body)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             document = None
         if not isinstance(document, dict):
             raise NoAnswerError("its response cannot be parsed")

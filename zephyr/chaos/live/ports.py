@@ -133,4 +133,4 @@ def _redis_answered(call: Call, last: object, *, is_transaction: bool) -> Call:
     for reply in replies:
         if isinstance(reply, Error) and (_UNKNOWN in reply.text or _REFUSED.match(reply.text)):
             return _failed(call, "info" if _UNKNOWN in reply.text else "fail", reply.text)
-    return call._replace(replies=tuple(map(step_reply, call.steps, replies)))
+    return call._replace(replies=tuple(map(step_reply, call.steps, replies, strict=False)))

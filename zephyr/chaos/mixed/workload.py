@@ -31,7 +31,7 @@ from zephyr.chaos.mixed.keys import (
 from zephyr.chaos.mixed.steps import COUNTS, LISTINGS, TTLS_MS, Steps
 from zephyr.protocol.model import NodeId
 
-Client: TypeAlias = Generator[Call | float, Call, None]
+Client: TypeAlias = Generator[Call | float, Call]
 
 FLUSHED = (PREFIX + "a/", PREFIX + "b/", PREFIX, "", "")
 CLIENTS = (1, 2, 2, 3, 3, 4, 5)

@@ -105,7 +105,7 @@ class _SimulatedPeerPages(PeerPages):
     async def read(self, member: Member, path: str, timeout_s: float) -> PageText | Refusal:
         simulation = self._simulation
         route = self._route(member.id)
-        if sum(map(self._round_trip_s, route, route[1:])) >= timeout_s:
+        if sum(map(self._round_trip_s, route, route[1:], strict=False)) >= timeout_s:
             raise TimeoutError
         if member.id not in self._served:
             self._served[member.id] = _endpoints(simulation, member.id)

@@ -55,7 +55,7 @@ class KeyResult(NamedTuple):
 
 def copy_keys(
     source: CopySource, target: CopyTarget, prefix: bytes, *, overwrite: bool, concurrency: int
-) -> Generator[KeyResult, None, None]:
+) -> Generator[KeyResult]:
     """Copy the keys with a prefix, one database after the other. Raises ClientError if either side fails."""
     check_sides(source, target)
 

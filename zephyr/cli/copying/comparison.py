@@ -46,9 +46,7 @@ class KeyComparison(NamedTuple):
     detail: str = ""
 
 
-def compare_keys(
-    source: CopySource, target: CopyTarget, prefix: bytes, concurrency: int
-) -> Generator[KeyComparison, None, None]:
+def compare_keys(source: CopySource, target: CopyTarget, prefix: bytes, concurrency: int) -> Generator[KeyComparison]:
     """Compare the keys with a prefix. Raises ClientError if either side fails."""
     check_sides(source, target)
     yield from each_key(source.keys(prefix), partial(compare_key, source, target), concurrency)
@@ -100,7 +98,7 @@ def _look_back(source: CopySource, target: CopyTarget, listed: ListedKey) -> Key
         return KeyComparison(listed, "unchecked", str(error))
     try:
         value = target.read(listed.database, listed.key)
-    except (SkippedError, RefusedKeyError):
+    except SkippedError, RefusedKeyError:
         return KeyComparison(listed, "extra")
     if value is None or _ttl_s(value) <= EXPIRY_SLACK_S:
         return KeyComparison(listed, "ignored")

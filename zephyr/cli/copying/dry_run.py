@@ -61,9 +61,7 @@ def check_commands(source: CopySource, target: CopyTarget) -> list[CommandResult
     return results
 
 
-def check_keys(
-    source: CopySource, target: CopyTarget, prefix: bytes, concurrency: int
-) -> Generator[KeyResult, None, None]:
+def check_keys(source: CopySource, target: CopyTarget, prefix: bytes, concurrency: int) -> Generator[KeyResult]:
     """Yield what would become of each key in a copy to an empty target. Raises ClientError if either side fails."""
 
     @cache

@@ -180,7 +180,7 @@ class Servers:
         for address in {None, *self._owners} if self._owners else ():
             try:
                 return self._read_slots(self._link(address))
-            except (OSError, TransientError):
+            except OSError, TransientError:
                 self._drop(address)
         return None
 

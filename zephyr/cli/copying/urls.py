@@ -109,7 +109,7 @@ def _is_file(text: str) -> bool:
         return False
     try:
         return os.path.isfile(text) or not socket.getaddrinfo(text.partition("/")[0], None)  # noqa: PTH113
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return True
 
 

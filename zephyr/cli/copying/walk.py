@@ -42,7 +42,7 @@ def until_unchanged(job: Callable[..., Result]) -> Result:
 
 def each_key(
     pages: Iterator[list[ListedKey]], job: Callable[[ListedKey], Result], concurrency: int
-) -> Generator[Result, None, None]:
+) -> Generator[Result]:
     """Yield the result of a job for each key, in order."""
     pending: deque[Future[Result]] = deque()
     threads = ThreadPoolExecutor(concurrency)

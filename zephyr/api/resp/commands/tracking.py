@@ -126,7 +126,7 @@ async def tracking(session: RedisSession, switch: bytes, *argv: bytes) -> object
     direct(session, state, state.redirect)
     try:
         await _follow(session, state, prefixes)
-    except (CommandError, RefusedError):
+    except CommandError, RefusedError:
         if earlier is None:
             session.tracker.stop()
         raise

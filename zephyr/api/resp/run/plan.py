@@ -198,6 +198,6 @@ def _is_atomic(session: RedisSession, spec: CommandSpec, argv: list[bytes]) -> b
         return True
     try:
         kind = scripts.evident_kind(session, [EVAL_RO if "readonly" in spec.flags else EVAL, text, *argv[2:]])
-    except (CommandError, RefusedError):
+    except CommandError, RefusedError:
         return False
     return type(kind) is Atomic and kind.name is not None

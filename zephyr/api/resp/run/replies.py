@@ -119,7 +119,7 @@ class ReplyWriter:
         self.accounts.count_error(first.spec, error, count)
         self.accounts.count_calls(first, count, status, sent_bytes(first.argv), len(data), 0.0)
 
-    def _encode_call(self, call: CommandBlock, reply: object, encoding_s: float) -> Generator[None, None, None]:
+    def _encode_call(self, call: CommandBlock, reply: object, encoding_s: float) -> Generator[None]:
         """Encode any reply."""
         if call.group is not None:
             reply = yield from call.group.replying()
@@ -136,7 +136,7 @@ class ReplyWriter:
         """Add a reply or a failure. `count` is 0 for a part of a reply that more will follow."""
         self._finishes(self._encode_alone(spec, reply, count), 0.0)
 
-    def _encode_alone(self, spec: CommandSpec, reply: object, count: int) -> Generator[None, None, None]:
+    def _encode_alone(self, spec: CommandSpec, reply: object, count: int) -> Generator[None]:
         status, size_bytes = yield from self._encode(spec, reply)
         self._session.caller.room.note(size_bytes)
         self.accounts.count_barrier(spec, status, size_bytes, count)
@@ -184,7 +184,7 @@ class ReplyWriter:
         self._session.link.leave("ask-another-node")
         return True
 
-    def _finishes(self, steps: Generator[None, None, None], began_s: float) -> None:
+    def _finishes(self, steps: Generator[None], began_s: float) -> None:
         """Take steps until the slice is over, and leave the rest to a task."""
         session = self._session
         if not began_s:
@@ -193,7 +193,7 @@ class ReplyWriter:
             session.caller.room.operations += 1
             self.task = session.spawn(self._continue(steps), self._on_task_done)
 
-    async def _continue(self, steps: Generator[None, None, None]) -> None:
+    async def _continue(self, steps: Generator[None]) -> None:
         await self._session.pace.turn()
         await self._session.pace.run(steps)
 

@@ -101,7 +101,7 @@ class PendingReply:
         """Take the results of the shares that have run, and let go of them."""
         self._collect(len(self.shares))
 
-    def collecting(self) -> Generator[None, None, None]:
+    def collecting(self) -> Generator[None]:
         """Like `collect`, for any number of shares."""
         while self.shares:
             self._collect(min(len(self.shares), SHARES_PER_STEP))
@@ -138,7 +138,7 @@ class PendingReply:
         self.lacks_reply |= share.is_discarded or share.has_lost_replies or not isinstance(result, list)
         return reply
 
-    def completing(self) -> Generator[None, None, None]:
+    def completing(self) -> Generator[None]:
         """Take all results that are left. All shares must have run."""
         if len(self.shares) > SHARES_PER_STEP:
             yield from self.collecting()

@@ -121,7 +121,7 @@ def _count(reply: object) -> int:
     )
 
 
-def encode_into(pieces: list[bytes], reply: object, protocol: int) -> Generator[None, None, None]:
+def encode_into(pieces: list[bytes], reply: object, protocol: int) -> Generator[None]:
     """Append a reply of any length to a list, with a pause after each piece."""
     if type(reply) is ChunkedReply or type(reply) is Listing:
         pieces += reply.pieces
