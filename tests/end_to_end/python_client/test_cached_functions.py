@@ -1,12 +1,12 @@
 """`get_or_set` and `cached` of both clients, against a real node."""
 
 import asyncio
+import importlib.util
 import json
 import logging
 import os
 import pickle
 import re
-import runpy
 import shutil
 import signal
 import socket
@@ -383,8 +383,16 @@ def test_a_client_keeps_to_its_database(cache, lone_node):
         assert (list(other.scan()), cache.get("a")) == ([], b"0")
 
 
+def names_of_the_example():
+    """Import it anew. Not with runpy, whose modules make Python 3.15 warn when it prints a traceback."""
+    spec = importlib.util.spec_from_file_location("web_application", ROOT / "examples/web_application.py")
+    module = importlib.util.module_from_spec(spec)
+    spec.loader.exec_module(module)
+    return vars(module)
+
+
 async def test_the_example_leaves_no_stale_value_after_a_slow_fill(cache, lone_node):
-    names = runpy.run_path(str(ROOT / "examples/web_application.py"))["application"].__globals__
+    names = names_of_the_example()
 
     async def overtaken(name):
         if (title := names["TITLES"].get(name, "old")) == "old":
@@ -417,7 +425,7 @@ def run_the_recipe_for_groups(cache):
 
 
 async def test_the_example_and_the_recipe_for_groups_only_log_that_the_cache_is_down(caplog):
-    names = runpy.run_path(str(ROOT / "examples/web_application.py"))["application"].__globals__
+    names = names_of_the_example()
     names["AsyncClient"] = partial(zephyr_client.AsyncClient, retries=0)
     with refusing_url() as url:
         run_the_recipe_for_groups(zephyr_client.Client(url, retries=0))
