@@ -58,7 +58,8 @@ def answered(url: str, method: str = "GET", body: bytes | None = None) -> tuple[
         with urllib.request.urlopen(urllib.request.Request(url, body, method=method), timeout=WAIT_MAX_S) as response:  # noqa: S310
             return response.status, response.read()
     except urllib.error.HTTPError as error:
-        return error.code, error.read()
+        with error:
+            return error.code, error.read()
     except OSError:
         return 0, b""
 

@@ -52,10 +52,10 @@ def test_defragmentation_renews_every_object_of_an_entry_and_changes_no_field():
         return {**vars(entry), "sender": None, **vars(entry.sender), **dict(enumerate(entry.arguments))}
 
     log = SlowLog(Settings())
-    log.total = 1000
+    log.total = 10_000  # Python shares the objects of small numbers.
     offer(log, b"key", 0.5, 7.0, 5000)
     [old] = log.entries
-    old.arguments, old.request_bytes, old.sender.name, old.wait_s, old.reply_s = [b"key"], 300, "web", 0.1, 0.2
+    old.arguments, old.request_bytes, old.sender.name, old.wait_s, old.reply_s = [b"key"], 3000, "web", 0.1, 0.2
     log.compact()
     before, after = fields(old), fields(log.entries[0])
     assert after == before

@@ -14,6 +14,7 @@ import subprocess
 import sys
 import sysconfig
 import time
+import urllib.error
 import urllib.request
 import venv
 from pathlib import Path
@@ -170,8 +171,12 @@ def test_once_plays_the_tour_and_exits_on_a_terminal(start_demo, base_port):
 def test_a_node_that_exits_is_named_with_a_command_that_brings_it_back_with_its_data(start_demo, tmp_path, base_port):
     def ask(path, body=None):
         request = urllib.request.Request(f"http://127.0.0.1:{base_port}{path}", body, method="PUT" if body else "GET")
-        with contextlib.suppress(OSError), urllib.request.urlopen(request) as response:  # noqa: S310
-            return response.read()
+        with contextlib.suppress(OSError):
+            try:
+                with urllib.request.urlopen(request) as response:  # noqa: S310
+                    return response.read()
+            except urllib.error.HTTPError as error:
+                error.close()
 
     screen, terminal = pty.openpty()
     with os.fdopen(screen, "rb", buffering=0), os.fdopen(terminal, "wb") as stdout:
