@@ -46,8 +46,10 @@ def run(tmp_path):
         (tmp_path / name).symlink_to(shutil.which(name))
     checkout = tmp_path / "checkout"  # It has none of the tools that earlier runs have put into build/.
     shutil.copytree(ROOT / ".ci", checkout / ".ci")
-    for name in ("deploy", "tests", ".gitignore"):
+    for name in ("tests", ".gitignore"):
         (checkout / name).symlink_to(ROOT / name)
+    (checkout / "deploy").mkdir()
+    (checkout / "deploy/build-local-images.sh").symlink_to(shutil.which("true"))  # It would copy a whole Python.
 
     def run(
         environment: dict[str, str] | None = None, script: str = "containers", **programs: str | None

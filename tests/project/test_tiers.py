@@ -23,7 +23,8 @@ ROOT = Path(__file__).parents[2]
 TOOLS = """actionlint apt-get chromium curl docker-compose go haproxy helm javac kind kube-apiserver
     kube-controller-manager kubectl micromamba mvn nginx npm prometheus promtool redis-cli renice wrk"""
 WITHOUT_TESTS = """.ci/bare .ci/engine .ci/kind-images .ci/packages .ci/pythons .ci/wheel
-    build/compiled/.venv/bin/python deploy/build-local-images.sh deploy/create-venv.sh deploy/find-python.sh"""
+    build/compiled/.venv/bin/python deploy/build-base-image.sh deploy/build-local-images.sh deploy/create-venv.sh
+    deploy/find-python.sh"""
 """Programs that set up the machine, or that select no tests of their own."""
 MAKE = '"$REAL_MAKE" --dry-run --directory "$ROOT" "$@" >"$(mktemp -p "$COMMANDS")"'
 FOR_EACH_CHANGE = (
@@ -43,6 +44,7 @@ pytestmark = pytest.mark.skipif(not shutil.which("make"), reason="needs make")
 def dry_run(tmp_path):
     """Return a function that runs a script. It returns the ended process, and the commands that make would run."""
     shutil.copytree(ROOT / ".ci", tmp_path / ".ci")
+    shutil.copy(ROOT / ".python-version", tmp_path)
 
     def run(script, *jobs, **bodies):
         tools = dict.fromkeys(TOOLS.split(), "") | {"id": "echo 0", "make": MAKE} | bodies
