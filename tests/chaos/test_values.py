@@ -253,6 +253,14 @@ def test_a_search_without_enough_budget_is_no_pass():
     assert [verdict.colour for verdict in report.verdicts[:2]] == ["unknown", "red"]
 
 
+@pytest.mark.parametrize(("last", "count"), [("a", 0), ("b", 1)])
+def test_many_reads_that_see_a_write_early_do_not_exhaust_the_search(last, count):
+    text = "0-90 set a -> OK |" + "10-20 get -> a |" * 30 + f"30-40 get -> nil | 100-110 get -> {last}"
+    report = check_values(history_of(text, PAUSE), positions_max=100)
+    assert report.verdict("values-decided").colour == "green"
+    assert report.verdict("values").violation_count == count
+
+
 def has_an_order(calls):
     """Try every order, which only a few calls allow."""
 

@@ -242,6 +242,11 @@ class Search:
             for terms in stage.open
             if terms.only_looks and terms.call.number not in done and state in self._after(state, terms)
         )
+        done = done.union(
+            terms.call.number
+            for terms, after in self._early_looks(_waiting(stage.open, done, spent), state)
+            if terms.only_looks and after == state
+        )
         before = self._visited[at].get((state, done))
         if before is not None and before <= spent:
             return
@@ -265,13 +270,9 @@ class Search:
     def _moves(
         self, calls: list[Terms], state: State, done: frozenset[int], spent: frozenset[int]
     ) -> Iterator[tuple[Position, frozenset[int]]]:
-        waiting = [terms for terms in calls if terms.call.number not in done and terms.call.number not in spent]
-        early = {after: None for terms in waiting if terms.shows_early for after, _ in self._after(state, terms)}
-        for terms in waiting:
-            for shown in early if terms.sees_early else ():
-                for view in _views(shown, terms):
-                    if view in _run(view, state[1], terms):
-                        yield ((state[0], _tagged(state[1], terms, view)), done | {terms.call.number}), spent
+        waiting = _waiting(calls, done, spent)
+        for terms, after in self._early_looks(waiting, state):
+            yield (after, done | {terms.call.number}), spent
         for terms in waiting:
             number = terms.call.number
             for after in reversed(self._after(state, terms)):
@@ -280,11 +281,25 @@ class Search:
                 elif after != state:
                     yield (after, done), spent | {number}
 
+    def _early_looks(self, waiting: list[Terms], state: State) -> Iterator[tuple[Terms, State]]:
+        """Yield each call that fits the result of another waiting one, and the state that it leaves."""
+        held, tags = state
+        early = {after: None for terms in waiting if terms.shows_early for after, _ in self._after(state, terms)}
+        for terms in waiting:
+            for shown in early if terms.sees_early else ():
+                for view in _views(shown, terms):
+                    if view in _run(view, tags, terms):
+                        yield terms, (held, _tagged(tags, terms, view))
+
     def _after(self, state: State, terms: Terms) -> list[State]:
         found = self._known.get((state, terms.call.number))
         if found is None:
             found = self._known[state, terms.call.number] = _after(state, terms)
         return found
+
+
+def _waiting(calls: list[Terms], done: frozenset[int], spent: frozenset[int]) -> list[Terms]:
+    return [terms for terms in calls if terms.call.number not in done and terms.call.number not in spent]
 
 
 def _without_old_tags(state: State, stage: _Stage) -> State:
