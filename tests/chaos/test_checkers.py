@@ -181,6 +181,25 @@ def test_operations_while_nodes_take_over_a_ring_are_not_judged():
     assert Story().add(*rings).put("a", 0).put("b", 0.3).get("a", 4, 0.1).is_red("stale-reads"), "before and after"
 
 
+@pytest.mark.parametrize("name", ["monotonic-reads", "atomic"])
+def test_a_read_during_rebalancing_binds_later_reads_unless_its_write_had_no_quorum(name):
+    def story(*rebalancing, **write):
+        samples = [
+            Sample(node, at_s, "", RING, is_rebalancing=node in rebalancing and at_s == 3.2)
+            for at_s in (0.0, 2.9, 3.2, 4.0)
+            for node in RING
+        ]
+        return Story().add(*samples).put("a", 0.2, stamp=0.1).put("b", 1, **write)
+
+    for write in ({"quorum": "1"}, {"is_sloppy": True}, {"outcome": "info"}):
+        assert not story("n1", **write).get("b", 3, 1.1).get("a", 6, 0.1).is_red(name)
+        assert story("n1", **write).get("b", 2, 1.1).get("a", 3, 0.1).is_red(name), "it was first read before"
+        assert story("n1", **write).get("b", 5, 1.1).get("a", 6, 0.1).is_red(name), "it was first read afterwards"
+        assert story("n2", **write).get("b", 3, 1.1).get("a", 6, 0.1).is_red(name), "the coordinator knew one ring"
+        assert story("n1", **write).put("c", 2).get("b", 3, 1.1).is_red("stale-reads"), "the read itself is judged"
+    assert story("n1").get("b", 3, 1.1).get("a", 6, 0.1).is_red(name)
+
+
 def test_a_node_that_is_cut_off_and_keeps_its_ring_unsettles_nothing():
     smaller = RING[:3]
     rings = [*settled(), *settled(at_s=1.0), *change(1.2, smaller, "n1", "n2", "n3")]

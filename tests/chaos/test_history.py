@@ -36,7 +36,7 @@ RECORDS = [
     Operation("c2", "get", "k", None, b"", 2.0, 2.5, "ok", "n2", "1", line=4),
     Operation("c2", "delete", "k", None, b"", 3.0, 3.5, "fail", "n2", line=5),
     Fault("kill", ("n1",), 4.0, inf, "for good"),
-    Sample("n1", 1.0, "ab", ("n1", "n2"), (5, 1, 1, 1, 1, 1)),
+    Sample("n1", 1.0, "ab", ("n1", "n2"), (5, 1, 1, 1, 1, 1), is_rebalancing=True),
     Sample("n2", 1.5, "", ()),
     Death("n1", "n2", 5.0),
     Recovered(6.0),

@@ -303,7 +303,7 @@ def check_monotonic_reads(facts: Facts) -> Verdict:
         raised = [
             _Raise(read.completed_s, read.process, era, read.version, read)
             for read, _, era in reads
-            if read.value is not None
+            if read.value is not None and facts.binds_later_reads(read)
         ]
         raised.sort(key=lambda item: item.at_s)
         for read, earlier in _below(verdict, raised, reads, absences, by_process=True):
@@ -398,7 +398,9 @@ def check_atomic(facts: Facts) -> Verdict:
         is_absence_first = not facts.may_miss and not _Absences(facts, operations).is_any
         by_era: dict[int, list[Operation]] = defaultdict(list)
         for kept in reads:
-            if kept.operation.value is not None or (is_absence_first and kept.era == 0):
+            if not facts.binds_later_reads(kept.operation):
+                verdict.unknown += 1
+            elif kept.operation.value is not None or (is_absence_first and kept.era == 0):
                 by_era[kept.era].append(kept.operation)
         for era, found in by_era.items():
             present = [kept for kept in operations if kept.era == era]

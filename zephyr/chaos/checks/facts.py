@@ -13,6 +13,9 @@ or take a sample. Checks of quorums do not judge operations that touch such a ti
 unknown outcome. A node that is cut off may keep an old table. This does not unsettle the ring, because the node must
 refuse requests or answer them correctly.
 
+*Rebalancing.* A change goes on after that, while the new owners copy their slots. Operations are judged then. But a
+read repairs only the old owners or only the new ones, so it does not bind later reads if its write had no quorum.
+
 *Divided.* If only a minority reaches etcd, both sides serve, each with its own ring (docs/internals/membership.md). The
 ring is not stable while one node has a newer ring and a majority of an older ring's members still uses the old one. A
 delete on one side then says nothing about the other side.
@@ -33,7 +36,7 @@ from math import inf
 from typing import NamedTuple
 
 from zephyr.chaos.checks.excuses import Fact, allows_anything, excuse_for, facts_of_unseen_copies
-from zephyr.chaos.checks.history import Fault, History, Operation
+from zephyr.chaos.checks.history import Fault, History, Operation, Sample
 from zephyr.chaos.checks.periods import Periods, fault_periods
 from zephyr.protocol.model import NodeId, Version
 from zephyr.store.record import CLOCK_DRIFT_MAX_MS, VERSION_MAX
@@ -81,6 +84,12 @@ class Facts:
         """Whether any read may find nothing."""
         self.spoiled_s = self._keys_of_wrong_clocks()
         """Key -> the second from which it promises nothing. Its later operations are left out."""
+        self._rebalancing = _rebalancing(history)
+        self._puts_without_quorum = {
+            (item.key, item.value)
+            for item in history.operations
+            if item.kind == "put" and (item.outcome == "info" or item.is_sloppy or not self.is_strict(item))
+        }
         self.by_key: dict[str, list[Kept]] = {}
         for operation in history.operations:
             if operation.completed_s >= self.spoiled_s.get(operation.key, inf) < inf:
@@ -142,6 +151,12 @@ class Facts:
     def is_settled(self, operation: Operation) -> bool:
         """Return whether the ring was stable during the whole operation."""
         return not self.unsettled or _is_outside(operation, self.unsettled)
+
+    def binds_later_reads(self, read: Operation) -> bool:
+        """Return whether later reads must find what a judged read has found, or something newer."""
+        lacks_quorum = (read.key, read.value) in self._puts_without_quorum
+        repairs_one_ring = lacks_quorum and not _is_outside(read, self._rebalancing.get(read.coordinator, []))
+        return not allows_anything(["ring changes"] if repairs_one_ring else [])
 
     def is_one(self, operation: Operation) -> bool:
         """Return whether all serving nodes had the same ring, or were about to have it."""
@@ -216,6 +231,18 @@ def _waves(changes: list[_Change], settle_s: float) -> list[tuple[float, float]]
         waves[change.after] = (min(from_s, change.from_s), max(until_s, change.until_s))
         current = change.after
     return spans + list(waves.values())
+
+
+def _rebalancing(history: History) -> dict[NodeId, list[tuple[float, float]]]:
+    """Return the periods in which each node knew a ring change that was not over, give or take a sample."""
+    spans: dict[NodeId, list[tuple[float, float]]] = defaultdict(list)
+    last: dict[NodeId, Sample] = {}
+    for sample in history.samples:
+        before = last.get(sample.node, sample)
+        if before.is_rebalancing or sample.is_rebalancing:
+            spans[sample.node].append((before.at_s, sample.at_s))
+        last[sample.node] = sample
+    return {node: _merged(periods) for node, periods in spans.items()}
 
 
 def _lone_members(history: History) -> dict[NodeId, Periods]:

@@ -143,6 +143,8 @@ class Sample(NamedTuple):
     owners: tuple[NodeId, ...]
     hints: tuple[int, ...] = ()
     """Counts in the order of `HINT_COUNTS`. Empty: the node does not report them."""
+    is_rebalancing: bool = False
+    """Whether its ring record is at the step `copy` or `switch`."""
 
 
 class Death(NamedTuple):
@@ -473,9 +475,8 @@ def _sample(document: dict[str, Any], shared: dict[str, str]) -> Sample:
         hints = tuple(_count(counts, name) for name in HINT_COUNTS)
     node, digest = _text(document, "node"), _text(document, "digest", may_be_empty=True)
     owners = tuple(shared.setdefault(item, item) for item in _texts(document, "owners"))
-    return Sample(
-        shared.setdefault(node, node), _moment(document, "at_s"), shared.setdefault(digest, digest), owners, hints
-    )
+    at_s, is_rebalancing = _moment(document, "at_s"), _flag(document, "is_rebalancing")
+    return Sample(shared.setdefault(node, node), at_s, shared.setdefault(digest, digest), owners, hints, is_rebalancing)
 
 
 def _fault(document: dict[str, Any], _shared: dict[str, str]) -> Fault:

@@ -285,7 +285,8 @@ class Load:
         counts = info.get("hints")
         hints = tuple(int(counts[name]) for name in HINT_COUNTS) if counts else ()
         digest, owners = views["ring"]["digest"], tuple(views["ring"]["owners"])
-        self.history.add(Sample(node_id, self.now_s, digest, owners, hints))
+        is_rebalancing = views["ring"]["step"] in ("copy", "switch")
+        self.history.add(Sample(node_id, self.now_s, digest, owners, hints, is_rebalancing))
         self._digests[node_id], self._ready[node_id] = digest, bool(info["ready"])
 
     async def _read_timeline(self, node_id: NodeId) -> None:

@@ -335,7 +335,9 @@ class RecordedSimulation(Simulation):
         if self.history.run.has_key_facts and 2 * sum(owner in self.cut_from_etcd for owner in owners) > len(owners):
             self.fault(MINORITY_HAS_ETCD, (), self.now_s, self.now_s)
         counts = (*node.hints.counts.values(), node.hints.pending)
-        self.history.add(Sample(node.settings.id, self.now_s, self._digest(node.record), node.view.owners, counts))
+        is_rebalancing = node.record is not None and node.record.step != "settled"
+        digest = self._digest(node.record)
+        self.history.add(Sample(node.settings.id, self.now_s, digest, owners, counts, is_rebalancing))
 
     def _digest(self, record: RingRecord | None) -> str:
         """Return the digest of a ring. A record that only adds a flush keeps that of the record before it."""
