@@ -115,9 +115,7 @@ class Discovery:
         """Resolve the seeds again, and set the timer for the next time."""
         if self._own.is_leaving:
             return
-        if not self._resolving:
-            self._resolving = True
-            self._outbox.effects.append(ResolveSeeds(self._settings.join))
+        self._ask_for_addresses()
         if self._table.live:
             self._seed_failures = 0
             pause_s = SEED_REVISIT_S
@@ -125,6 +123,19 @@ class Discovery:
             pause_s = min(SEED_RETRY_FIRST_S * 2 ** min(self._seed_failures, 16), SEED_RETRY_MAX_S)
             self._seed_failures += 1
         self._timers.at(now.monotonic_s + pause_s * (0.75 + 0.5 * self._rng.random()), self._resolve_seeds)
+
+    def _ask_for_addresses(self) -> None:
+        if not self._resolving:
+            self._resolving = True
+            self._outbox.effects.append(ResolveSeeds(self._settings.join))
+
+    def on_seeds_trusted(self) -> None:
+        """Ask the seeds again, because this node has refused their replies while it waited for etcd.
+
+        A node that is alone does so anyway. One that has met another newcomer would wait for `SEED_REVISIT_S`.
+        """
+        if self._settings.join and self._table.live and not self._own.is_leaving:
+            self._ask_for_addresses()
 
     def on_seeds_resolved(self, event: SeedsResolved, now: Instant) -> None:
         """Make a push-pull with seeds at which no live member is known."""

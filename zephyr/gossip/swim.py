@@ -191,6 +191,8 @@ class Swim:
         """Use this identity from now on. The transports read it here."""
         if identity == self._own.identity:
             return []
+        if identity.merges_by_join and not self._own.identity.merges_by_join:
+            self._discovery.on_seeds_trusted()
         self._own.set_identity(identity, now)
         return self._outbox.flush()
 

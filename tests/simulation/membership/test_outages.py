@@ -246,6 +246,18 @@ def test_a_node_that_starts_without_etcd_takes_the_ring_from_its_peers_however_l
     assert authorities(cluster)["n3"] == "gossip"
 
 
+@pytest.mark.parametrize("restarted", [["n1"], ["n1", "n2"]])
+def test_nodes_that_restart_without_etcd_get_the_ring_from_their_seeds_even_if_they_meet_each_other_first(
+    cluster, restarted
+):
+    cluster.switch_etcd(is_up=False)
+    for node_id in restarted:
+        cluster.crash(node_id)
+    cluster.wait(1)
+    cluster.start_nodes(*restarted)
+    cluster.until(lambda: rings(cluster) == dict.fromkeys(IDS, IDS), within_s=5)
+
+
 # --- the network is cut -------------------------------------------------------------------------------
 
 
