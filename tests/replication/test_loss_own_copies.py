@@ -3,6 +3,7 @@
 from types import SimpleNamespace
 
 import pytest
+from msgspec.structs import replace
 
 from tests.support.replication.replicas import ring
 from zephyr.config import SLOTS
@@ -200,3 +201,9 @@ def test_a_copy_that_was_made_after_a_known_loss_has_not_survived_it(copies):
     copies.forget([SLOT])
     copies.receive([SLOT], (report,), 500)
     assert copies.survivors_of(report) == 0
+
+
+def test_a_copy_of_a_survivor_has_survived_too(copies):
+    """A later finding voids `survived`. If the first survivor has restarted by then, only this copy can restore it."""
+    copies.receive([SLOT, OTHER], (replace(lost(SLOT, OTHER), survived=slot_set([SLOT])),), 2500)
+    assert copies.survivors_of(lost(SLOT, OTHER, last_ms=3000)) == slot_set([SLOT])
