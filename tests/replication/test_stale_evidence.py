@@ -10,6 +10,7 @@ from zephyr.protocol.operations import CheckKeys
 from zephyr.replication.repair.stale_evidence import (
     ABSENT,
     DOUBTED,
+    EMPTIED,
     KNOWN,
     OUTDATED,
     UNSURE,
@@ -30,26 +31,26 @@ class OneKey:
         self.flush_version = lambda _key: flushed
 
 
-@pytest.mark.parametrize("is_whole", [True, False])
+@pytest.mark.parametrize("unknown", [ABSENT, UNSURE, EMPTIED])
 @pytest.mark.parametrize("version", [OLDER, ASKED, NEWER], ids=["older", "same", "newer"])
 @pytest.mark.parametrize("kind", ["value", "tombstone", "ghost", "flush", "nothing"])
-def test_a_key_is_absent_only_at_a_whole_owner_without_a_value_or_a_later_removal(kind, version, is_whole):
+def test_a_key_is_absent_only_at_a_whole_owner_without_a_value_or_a_later_removal(kind, version, unknown):
     record = {"value": pack_record(version, b"v"), "tombstone": pack_record(version, b"", tombstone=True)}.get(kind)
     store = OneKey(
         record, version if kind in ("ghost", "flush") else bytes(16), version if kind == "flush" else bytes(16)
     )
-    reply = tell_of_keys(CheckKeys((b"key",), ASKED), store, lambda _slot: is_whole, lambda *_: False, NOW_MS)
+    reply = tell_of_keys(CheckKeys((b"key",), ASKED), store, lambda _slot: unknown, lambda *_: False, NOW_MS)
     if kind == "value" or (kind != "nothing" and version == ASKED):
         assert reply.statements == bytes([KNOWN])
     elif kind != "nothing" and version == NEWER:
         assert reply.statements == bytes([OUTDATED])
     else:
-        assert reply.statements == bytes([ABSENT if is_whole and kind != "ghost" else UNSURE])
+        assert reply.statements == bytes([UNSURE if kind == "ghost" else unknown])
 
 
 def test_a_value_in_doubt_is_told_apart_from_a_trusted_one():
     store = OneKey(pack_record(ASKED, b"v"), bytes(16))
-    reply = tell_of_keys(CheckKeys((b"key",), ASKED), store, lambda _slot: True, lambda *_: True, NOW_MS)
+    reply = tell_of_keys(CheckKeys((b"key",), ASKED), store, lambda _slot: ABSENT, lambda *_: True, NOW_MS)
     assert reply.statements == bytes([DOUBTED])
 
 
@@ -75,12 +76,12 @@ def test_each_sign_of_a_full_store_counts_as_an_eviction(sign):
 def test_a_request_without_one_version_for_each_key_is_refused(count):
     request = CheckKeys((b"one", b"two"), ASKED * count)
     with pytest.raises(ValidationError):
-        tell_of_keys(request, OneKey(None, b""), lambda _slot: True, lambda *_: False, NOW_MS)
+        tell_of_keys(request, OneKey(None, b""), lambda _slot: ABSENT, lambda *_: False, NOW_MS)
 
 
 def test_each_key_of_a_page_is_judged_by_its_own_version():
     request = CheckKeys((b"a", b"b", b"c", b"d"), NEWER + ASKED + OLDER + ASKED)
-    reply = tell_of_keys(request, OneKey(None, ASKED), lambda _slot: True, lambda *_: False, NOW_MS)
+    reply = tell_of_keys(request, OneKey(None, ASKED), lambda _slot: ABSENT, lambda *_: False, NOW_MS)
     assert reply.statements == bytes([UNSURE, KNOWN, OUTDATED, KNOWN])
 
 

@@ -25,7 +25,7 @@ from zephyr.protocol.pages import GHOST, unpack_page
 from zephyr.protocol.peer import Status
 from zephyr.replication.loss.grades import COMPLETE, EMPTY, PARTIAL, proof_of
 from zephyr.replication.repair.range_pages import hide_doubted, serve_ranges
-from zephyr.replication.repair.stale_evidence import ABSENT, DOUBTED, KNOWN, UNSURE
+from zephyr.replication.repair.stale_evidence import ABSENT, DOUBTED, EMPTIED, KNOWN, UNSURE
 from zephyr.store.record import VERSION_BYTES, version_after
 
 OUTAGES = ("place kept", "pause", "cut")
@@ -122,6 +122,12 @@ def test_a_member_admits_its_own_doubts_once_all_members_understand_that(version
     node = Checker(Ring("me", "b", "c", mine=[0]), version=version).reach("catching up")
     keys = node.put(), node.put(0, b"newer", unix_ms=NOW_MS), TAGS[0] + b"absent", TAGS[1]
     assert ask_keys(node, *keys).statements == bytes([older, KNOWN, ABSENT, UNSURE])
+
+
+def test_only_a_whole_copy_shows_that_a_key_is_absent_and_a_lost_one_says_so():
+    node = Checker().reach("over")
+    node.rebalancing.is_whole, node.audit.is_restoring = {0, 1}.__contains__, {1, 2}.__contains__
+    assert ask_keys(node, *TAGS[:4]).statements == bytes([ABSENT, ABSENT, EMPTIED, UNSURE])
 
 
 @pytest.mark.parametrize("has_room", [True, False], ids=["records", "versions"])

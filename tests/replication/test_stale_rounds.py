@@ -33,12 +33,12 @@ from zephyr.protocol.peer import Status
 from zephyr.replication.pacing import RESTORE
 from zephyr.replication.repair import stale_check
 from zephyr.replication.repair.stale_check import SILENCE_MAX_S, SLOWER_MAX_S, Stage
-from zephyr.replication.repair.stale_evidence import ABSENT, DOUBTED, KNOWN, OUTDATED, UNSURE
+from zephyr.replication.repair.stale_evidence import ABSENT, DOUBTED, EMPTIED, KNOWN, OUTDATED, UNSURE
 from zephyr.ring.record import PreviousRing
 from zephyr.store.record import VERSION_BYTES, version_after
 from zephyr.store.tree import LEAF_ENTRIES_MAX
 
-STATEMENTS = (UNSURE, KNOWN, ABSENT, OUTDATED, DOUBTED)
+STATEMENTS = (UNSURE, KNOWN, ABSENT, OUTDATED, DOUBTED, EMPTIED)
 KEY_BYTES = 20
 ENTRY_BYTES = KEY_BYTES + VERSION_BYTES
 LACKS_ONE = Vouched(bytes([ABSENT]))
@@ -400,8 +400,30 @@ def test_a_value_goes_if_it_is_outdated_or_enough_witnesses_lack_it_and_nobody_c
         node.answer(node_id, Vouched(bytes(statements)))
     node.work()
     stale = {(ABSENT, ABSENT), *[said for said in cases if OUTDATED in said]}
-    stale |= {(ABSENT, UNSURE), (UNSURE, ABSENT)} if outage.has_lost_place else set()
+    stale |= {said for said in cases if ABSENT in said and {UNSURE, EMPTIED} & {*said} and outage.has_lost_place}
     assert {said for said, key in zip(cases, keys, strict=True) if not node.has(key)} == stale
+
+
+@pytest.mark.parametrize("outage", [KEPT, LOST], ids=["kept", "lost"])
+def test_a_slot_is_reported_if_its_value_stays_only_because_a_witness_has_lost_its_copy(outage):
+    named = {(ABSENT, EMPTIED): ("c",), (EMPTIED, ABSENT): ("b",), (EMPTIED, EMPTIED): ("b", "c")}
+    for said in product(STATEMENTS, repeat=2):
+        node, _ = comparing(outage)
+        node.hear(b=said[0], c=said[1])
+        is_due = said in named and not outage.has_lost_place
+        assert [(it.nodes, it.at_risk) for it in node.audit.log.reports] == [(named.get(said), 1)] * is_due
+
+
+@pytest.mark.parametrize("reason", ["expired", "replaced", "nothing forgotten"])
+def test_a_value_that_cannot_be_stale_is_not_reported(reason):
+    node = Checker()
+    node.put(expires_unix_ms=NOW_MS - 1 if reason == "expired" else 0)
+    node.begin(KEPT)
+    node.hear_forgotten(b=[] if reason == "nothing forgotten" else [0])
+    if reason == "replaced":
+        node.put(unix_ms=NOW_MS)
+    node.hear(b=ABSENT, c=EMPTIED)
+    assert (node.check.stage, node.audit.log.reports) == ("over", ())
 
 
 @pytest.mark.parametrize("other", STATEMENTS)
@@ -410,7 +432,7 @@ def test_an_outdated_value_leaves_a_ghost_while_another_owner_may_have_a_still_o
         node, key = comparing(LOST)
         node.hear(b=statement, c=other)
         has_ghost = not node.has(key) and node.store.mark(0, key) > version_after(OLD_MS - 2)
-        assert has_ghost == (statement == OUTDATED and other in (UNSURE, KNOWN, DOUBTED))
+        assert has_ghost == (statement == OUTDATED and other in (UNSURE, KNOWN, DOUBTED, EMPTIED))
 
 
 @pytest.mark.parametrize("unix_ms", [OLD_MS + 1, NOW_MS], ids=["repaired", "written"])

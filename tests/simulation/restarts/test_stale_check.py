@@ -7,6 +7,7 @@ import pytest
 from tests.support.simulation.cluster import gossip_seeds, node_ids, start_cluster
 from tests.support.simulation.restarts import forget_deletions, start_and_sync, stop_and_save
 from zephyr.protocol import features
+from zephyr.protocol.loss_report import slot_set
 from zephyr.protocol.model import ReadRequest, ScanCursor, ScanRequest, WriteRequest
 from zephyr.protocol.operations import CheckKeys, Compare, Fetch, PullRanges, RangePage, Vouch, Vouched
 from zephyr.protocol.pages import unpack_page
@@ -534,6 +535,25 @@ def test_a_node_that_has_kept_its_place_drops_what_one_owner_refutes_although_th
     cluster.resume("n1")
     assert found(cluster, DELETED + KEPT, quorum=None) == KEPT
     assert key in dropped
+
+
+@pytest.mark.nightly(but=["deletions"])
+@pytest.mark.parametrize("has_deletions", [True, False], ids=["deletions", "none"])
+def test_a_node_that_has_kept_its_place_reports_what_only_a_crashed_owner_could_have_decided(has_deletions):
+    cluster = cluster_of(hint_window=0.5)
+    cluster.switch_etcd(is_up=False)
+    cluster.stop("n1")
+    cluster.wait(2)
+    delete_and_forget(cluster, DELETED if has_deletions else [])
+    cluster.restart("n3")
+    cluster.wait(2)
+    wake(cluster, "n1")
+    cluster.wait(1)
+    assert found(cluster, KEPT) == KEPT
+    expected = [(("n3",), slot_set(map(key_slot, DELETED)), 0)] * has_deletions
+    for node_id in cluster.hosts:
+        reports = cluster.node(node_id).status(cluster.instant(node_id)).data_loss.reports
+        assert [(report.nodes, report.at_risk, report.lost) for report in reports] == expected
 
 
 def test_a_node_that_has_kept_its_place_keeps_what_a_removed_owner_may_have_acknowledged():

@@ -66,7 +66,7 @@ class Rebalancing:
 
     def __init__(self, rings, log):
         self.rings, self.is_done, self.version = rings, False, BEFORE.version
-        self.audit = SimpleNamespace(log=log, copies=Copies(), unjudged=set())
+        self.audit = SimpleNamespace(log=log, copies=Copies(), unjudged=set(), is_restoring=lambda _slot: False)
         self.is_whole = self.owns
 
     def owns(self, slot):
