@@ -15,6 +15,7 @@ from types import SimpleNamespace
 
 import pytest
 from django.core.cache import CacheHandler, CacheKeyWarning
+from django.core.cache.backends.base import BaseCache
 from django.core.cache.backends.redis import RedisSerializer
 from django.core.exceptions import ImproperlyConfigured
 from django.utils.asyncio import async_unsafe
@@ -124,10 +125,11 @@ def test_what_cannot_be_counted_stays_and_does_not_look_missing(value, delta, er
     assert backend.get("n") == value
 
 
-def test_no_increment_is_lost_among_threads_and_tasks(alias):
+def test_no_increment_is_lost_among_threads_and_tasks(alias, monkeypatch):
     async def count():
         return await asyncio.gather(*(alias().aincr("n") for _ in range(10)))
 
+    monkeypatch.delattr(BaseCache, "aincr")  # In Django 5.2, it reads and then writes.
     alias().set("n", 0, 1000)
     with ThreadPoolExecutor(3) as pool:
         in_threads = pool.map(lambda _: alias().incr("n"), range(10))
