@@ -12,6 +12,7 @@
 from __future__ import annotations
 
 import argparse
+import multiprocessing
 import os
 import re
 import sys
@@ -124,7 +125,8 @@ def _mapper(jobs: int) -> Iterator[_Map]:
     if jobs == 1:
         yield map
     else:
-        with ProcessPoolExecutor(jobs) as pool:
+        # The workers of a fork server are its children, so `os.times` would not count them.
+        with ProcessPoolExecutor(jobs, multiprocessing.get_context("spawn")) as pool:
             yield pool.map
 
 
