@@ -153,7 +153,6 @@ def test_it_is_red_if_a_drain_is_reported_as_a_loss(monkeypatch):
         ("4 etcd-stop kill:n3 kill:n4 pause:n1 start:n3 etcd-start nothing resume", Excuse.CUT_OFF_OWNER),
         ("3-no-etcd term:n2 pause:n3 drain:n1 stop@switch start:n2 resume term:n2@copy", Excuse.MISSED_STOP),
         ("3-one-copy pause:n2 resume pause:n2@switch", Excuse.UNCHECKED_OWNER),
-        ("3-no-etcd suspend:n1 resume", Excuse.UNREPAIRED_OWNER),
     ],
     ids=lambda item: getattr(item, "name", item),
 )
@@ -184,7 +183,26 @@ def test_reads_may_fail_beside_a_hung_member_only_at_a_restarted_owner_and_until
 def test_only_the_samples_suspend_nodes_and_try_all_partitions():
     play = Play(CLUSTERS["3-no-folder"])
     searched, sampled = ({step.action for step in play.choices(is_symmetric=it)} for it in (True, False))
-    assert sampled - searched == {"suspend", "suspend-late", "split", "split-without-etcd"}
+    assert sampled - searched == {"suspend", "suspend-late", "flap", "split", "split-without-etcd"}
+
+
+@pytest.mark.parametrize("action", ["stall", "flap"])
+def test_a_brief_fault_leaves_its_node_in_the_ring_with_values_whose_deletion_the_others_have_forgotten(action):
+    play = Play(CLUSTERS["3-no-folder"])
+    cluster, record = play.world, play.record
+    play.reach(SETTLED)
+    read = []
+    play.keys._read = lambda keys: read.extend(play.watch.copies[key.name] for key in keys)
+    play.act(Step(action, "n1"))
+    assert read
+    for copies in read:
+        assert (copies.value, list(copies.older_values(cluster.running()))) == (None, ["n1"])
+        for other in ("n2", "n3"):
+            stored, mark = cluster.node(other).store.current(copies.slot, copies.key, cluster.instant().unix_ms)
+            assert not stored
+            assert mark < copies.version
+    cluster.wait(cluster.settings.lease_ttl)
+    assert [node.record for node in cluster.running().values()] == [record] * 3
 
 
 def test_an_expected_failure_covers_only_its_own_sequence_and_rule_and_fails_once_it_passes(monkeypatch):

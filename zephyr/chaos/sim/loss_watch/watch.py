@@ -124,14 +124,6 @@ class LossWatch:
         """Return the owners whose data is read."""
         return self._rings[0].owners(key_slot(key))
 
-    def is_unaware(self, node_id: NodeId) -> bool:
-        """Return whether a paused owner has missed forgotten deletions, and its pause is still too short to notice."""
-        simulation, pause = self._simulation, self._lives[node_id].pause
-        if pause is None or pause.stops_clocks:
-            return False
-        is_short = simulation.now_s - pause.began_s <= simulation.settings.lease_ttl / 2
-        return is_short and any(node_id in old.kept for old in self._old_values.values())
-
     def follow(self) -> None:
         """Look, and also note which nodes have each write."""
         self._has_news = True

@@ -6,6 +6,9 @@ Each *group* of keys has one slot, and together the groups have all sets of owne
 2. deletes so many other keys that the nodes forget those deletions;
 3. creates a key, overwrites one and deletes one, all of which one owner misses until the next round.
 
+The nodes forget even if an owner still lacks one of those deletions. While a node is briefly away (`write_around`),
+more keys are created, deleted and forgotten.
+
 The rules are those of docs/guarantees.md. Only `zephyr.chaos.checks.excuses` allows an exception.
 
     revived    a read returns a value that an acknowledged write or deletion has replaced
@@ -15,12 +18,12 @@ The rules are those of docs/guarantees.md. Only `zephyr.chaos.checks.excuses` al
 """
 
 from collections.abc import Callable, Container, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, field
 from itertools import count
 from typing import Final
 
-from zephyr.chaos.checks.excuses import Fact
+from zephyr.chaos.checks.excuses import Excuse, Fact
 from zephyr.chaos.sim.loss_watch import LossWatch
 from zephyr.chaos.sim.loss_watch.copies import Copies
 from zephyr.chaos.sim.operations.world import MISSED_BY, World, ring_of
@@ -78,7 +81,7 @@ class Keys:
         self._tags = _tags(world)
         self._through: Container[NodeId] = world.machines
         """The nodes that get the requests."""
-        self._round = self._values = self._turn = 0
+        self._round = self._values = self._turn = self._mass_deletions = 0
 
     @contextmanager
     def through(self, side: Container[NodeId]) -> Iterator[None]:
@@ -113,6 +116,21 @@ class Keys:
             world.missing.add(deaf)
             written = [self._missed(group, "changes"), self._missed(group, f"new-{number}")]
             self._write(written, [self._missed(group, f"deleted-{number}")], without=deaf)
+
+    def write_around(self, node_id: NodeId, fault: AbstractContextManager[None]) -> None:
+        """Create some keys. During a brief fault of one node, delete them amid a mass deletion, and create others.
+
+        Then read the deleted keys at that node, before anything can repair it. Raises ViolationError.
+        """
+        name = f"brief-{self._round}"
+        deleted = self._each(name) + self._each(f"{name}-large")
+        self._write(deleted)
+        self._wait(LOOK_S)
+        with fault, self.through([item for item in self._world.machines if item != node_id]):
+            self._write(self._each(f"{name}-new"), deleted)
+            self._forget()
+        with self.through([node_id]):
+            self._read(deleted)
 
     def _each(self, name: str) -> list[_Key]:
         return [self._key(group, name) for group in range(GROUPS)]
@@ -157,15 +175,13 @@ class Keys:
         return request_for(key.name, [[b"hset", key.name, b"value", value, b"other", value]], 1 << 20)
 
     def _forget(self) -> None:
-        """Make the nodes forget all deletions, unless one that runs has missed a write: its value could then return."""
-        running = self._world.running()
-        if any(copies.older_values(running) for copies in self._watch.copies.values()):
-            return
+        """Make the nodes forget all deletions."""
         shares = memory_shares(self._world.settings)
         remembered = shares.ghosts_max + shares.tombstones // TOMBSTONE_OVERHEAD_BYTES
         total = int(1.2 * remembered * max(1, len(self._world.ids) / self._world.settings.replicas))
+        self._mass_deletions += 1
         with self._watch.forgetting():
-            self._ask([WriteRequest(b"many/%d/%d" % (self._round, number), None) for number in range(total)])
+            self._ask([WriteRequest(b"many/%d/%d" % (self._mass_deletions, number), None) for number in range(total)])
 
     def _ask(self, requests: list[Request], without: NodeId = "", timeout_s: float = TIMEOUT_S) -> list[Outcome]:
         """Send requests through the next node, and return their outcomes. None if no node runs."""
@@ -192,7 +208,11 @@ class Keys:
 
         `settled` is the record of a cluster that has settled and can confirm its ring. `is_whole`: all nodes are ready.
         """
-        keys = [key for key in self._keys.values() if key.is_read]
+        self._read([key for key in self._keys.values() if key.is_read], settled, is_whole=is_whole, quorum=quorum)
+
+    def _read(
+        self, keys: list[_Key], settled: RingRecord | None = None, *, is_whole: bool = False, quorum: str | None = None
+    ) -> None:
         requests = [self._question(key) for key in keys]
         for request in requests:
             request.quorum = quorum
@@ -223,7 +243,7 @@ class Keys:
         if value == key.value or value in key.unknown:
             return
         if value is not None:
-            if not self._watch.excuse_stale(key.name, value):
+            if not self._watch.excuse_stale(key.name, value) - {Excuse.UNREPAIRED_OWNER}:
                 raise ViolationError(f"revived: {key.name.decode()} is {value!r}, and not {key.value!r}")
         elif not self._watch.excuse_miss(key.name, *self._facts_of_unknown_write(key)):
             raise ViolationError(f"lost: {key.name.decode()}")

@@ -9,6 +9,7 @@ A sequence must keep the rules for keys, those of the modules `sides` and `rules
 """
 
 from collections.abc import Iterator
+from contextlib import contextmanager
 from itertools import combinations
 from math import inf
 from typing import Final
@@ -19,6 +20,7 @@ from zephyr.chaos.sim.operations.keys import Keys, ViolationError
 from zephyr.chaos.sim.operations.rules import ExitJudge, can_confirm, judge_loss_reports
 from zephyr.chaos.sim.operations.sides import SideJudge
 from zephyr.chaos.sim.operations.steps import (
+    BRIEF_FAULTS,
     LASTING_PHASES,
     PATIENT_ACTIONS,
     SETTLED,
@@ -47,6 +49,8 @@ each timeout of `settings_for` that changes the ring."""
 SETTLE_MAX_S: Final = 60.0
 BRIEF_S: Final = 0.7
 """A phase lasts this long after a signal: until the node has begun to decide, but not until it loses patience."""
+UNNOTICED_S: Final = 0.6
+"""A brief fault outlasts the requests that wait for its node, but is too short for a removal or the end of a lease."""
 AGED_S: Final = 2.0
 """No partition begins sooner after the first values. Guarantee 5 does not cover a value from just before a cut."""
 
@@ -163,6 +167,7 @@ class Play:
 
         The search asks with symmetry: one node then stands for all that are in its state, and `pause` for all pauses.
         It also silences only one node at a time, and leaves etcd with that node, which is the hardest partition.
+        Of the brief faults, it plays only `stall`, and only in a settled cluster that has several replicas.
         """
         world, cluster, record = self.world, self.sequence.cluster, self.record
         down, running = world.down(), list(world.running())
@@ -181,6 +186,10 @@ class Play:
             "pause": [item for item in running if not world.paused and item in serving],
         }
         targets |= dict.fromkeys(() if is_symmetric else SUSPENSIONS, targets["pause"])
+        if not is_symmetric:
+            targets |= dict.fromkeys(BRIEF_FAULTS, [] if world.cut_off else targets["pause"])
+        elif self._moment == SETTLED and cluster.replicas > 1 and not world.cut_off:
+            targets["stall"] = targets["pause"]
         steps = []
         for action, node_ids in targets.items():
             kinds = {self.symmetry.describe(item) if is_symmetric else item: item for item in reversed(node_ids)}
@@ -259,6 +268,8 @@ class Play:
                 world.launch(f"n{len(world.ids) + 1}")
             case "stop" | "drain" | "evict":
                 self._command(step)
+            case "stall" | "flap":
+                self.keys.write_around(step.node_id, self._brief_fault(step))
             case _:
                 self._switch_fault(step)
 
@@ -306,9 +317,24 @@ class Play:
                 self._exits.ever_paused.add(step.node_id)
                 world.freeze(step.node_id, SUSPENSIONS.get(step.action))
 
-    def _resume(self) -> None:
-        while any(map(self.watch.is_unaware, self.world.paused)):
+    @contextmanager
+    def _brief_fault(self, step: Step) -> Iterator[None]:
+        world, until_s = self.world, self.world.now_s + UNNOTICED_S
+        self.watch.follow()
+        if step.action == "stall":
+            self._exits.ever_paused.add(step.node_id)
+            world.freeze(step.node_id)
+        else:
+            world.partition(step.node_ids)
+        yield
+        while world.now_s < until_s:
             self._wait(LOOK_S)
+        if step.action == "stall":
+            self._resume()
+        else:
+            world.end_partition()
+
+    def _resume(self) -> None:
         if self.world.paused:
             self._exits.resumed_s = self.world.now_s
         self.world.thaw()

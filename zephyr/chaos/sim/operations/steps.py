@@ -4,9 +4,10 @@ A sequence is the name of a cluster and its steps, as in `4 kill:n4 term-all@cop
 Without a moment, the cluster settles first. With `+`, the phase lasts until the nodes that stop have exited.
 
 Two actions are faults of one node. After `cut-etcd`, it does not reach etcd until `etcd-start`. After `pause`, it does
-not run until `resume`, and `term-all` passes it over, as on a machine that the operator cannot reach. Once the
-others were made to forget what it has missed, its pause lasts until it is long enough to be noticed. A node that
-notices none is a running owner, for which the manual promises nothing after a forgotten deletion.
+not run until `resume`, and `term-all` passes it over, as on a machine that the operator cannot reach.
+
+`stall` is a pause that is too short for anybody to notice, and `flap` a cut that is as short. Both end by themselves.
+Meanwhile, the others delete keys that the node has, and so many more that they forget those deletions.
 
 `suspend` is a pause in which the machine's clocks stand still. Its wall clock is corrected at the `resume` or, after
 `suspend-late`, a second later.
@@ -23,9 +24,10 @@ from zephyr.protocol.model import NodeId
 
 SUSPENSIONS: Final = {"suspend": 0.0, "suspend-late": 1.0}
 """Action -> the time from the end of its pause until the wall clock is corrected."""
+BRIEF_FAULTS: Final = ("stall", "flap")
 SPLITS: Final = ("split", "split-with-etcd", "split-without-etcd")
 SILENCES: Final = ("power-off", *SPLITS)
-ACTIONS_ON_ONE: Final = ("term", "kill", "start", "drain", "cut-etcd", "pause", *SUSPENSIONS, *SILENCES)
+ACTIONS_ON_ONE: Final = ("term", "kill", "start", "drain", "cut-etcd", "pause", *SUSPENSIONS, *BRIEF_FAULTS, *SILENCES)
 ACTIONS_ON_ALL: Final = (
     "term-all", "stop", "start-all", "add", "etcd-stop", "etcd-start", "resume", "heal", "evict", "nothing",
 )  # fmt: skip
@@ -168,5 +170,7 @@ NAMED: Final = {
     "restart-beyond-the-cut": "3 split-with-etcd:n1 kill:n1 start:n1",
     "deletions-beyond-the-cut": "3 split:n1 pause:n1@copy",
     "one-of-two-loses-power": "3-no-folder term:n3 power-off:n1",
+    "mass-deletion-during-a-short-pause": "3-no-folder stall:n1",
+    "mass-deletion-during-a-short-cut": "3-no-folder flap:n1",
 }
 """Sequences that must need no excuse, unless they are expected to fail. They are played at any depth."""
