@@ -232,7 +232,8 @@ class RingProposer:
         """End the absence when it is time, and restore a record that etcd has lost."""
         absences, own, away = self._absences, self._own_id, sorted(self._absences.away)
         is_overdue = not self._turns.wait_until(absences.until_s, now)
-        is_over = ((is_overdue or absences.is_cut_short) and not self._majority.is_outvoted) or self.has_evictions
+        has_ended = (is_overdue and absences.may_expire) or absences.is_cut_short
+        is_over = (has_ended and not self._majority.is_outvoted) or self.has_evictions
         is_over = is_over or absences.are_all_back(record, now, rarity=self._turns.rarity(record))
         is_lost = self._has_etcd_lost(record)
         if not ((hears_half or is_overdue) if is_lost else is_over):

@@ -1,8 +1,7 @@
 """The state machines of shutdown and warm restart, as one transition table.
 
 A node has two states at a time: one of its process, which begins as `running`, and one of the state file that it has
-started with, which begins as `loaded`. Of a state's rows, the first whose event holds applies. In the state
-`testifying`, the node has checked its own file, and keeps the file's versions for the checks of other owners.
+started with, which begins as `found`. Of a state's rows, the first whose event holds applies.
 
 The table knows no times and no members. `zephyr.node.shutdown` and `zephyr.node.saved_state` say which events hold, and
 execute the decisions. `zephyr.membership.stopping` finds out whether a node may keep its place, and
@@ -14,17 +13,16 @@ from typing import Literal, NamedTuple, TypeAlias
 
 State: TypeAlias = Literal[
     "running", "deciding", "handing off", "finishing", "retiring", "holding", "deregistering", "lingering", "stopped",
-    "loaded", "checking", "waiting", "testifying", "used",
+    "found", "loading", "used",
 ]  # fmt: skip
 Event: TypeAlias = Literal[
     "stop recorded", "stop ordered", "signal", "signal, no place to keep", "may keep place", "must hand off",
-    "nobody to hand off to", "handed off", "writes finished", "ring in use", "not held", "lease ended", "saved",
-    "has a place", "refused", "node has left", "node saves", "values wait", "owner back or gone",
-    "all decided", "in sync",
+    "nobody to hand off to", "handed off", "writes finished", "store complete", "not held", "lease ended", "saved",
+    "has a place", "refused", "node has left", "all stored",
 ]  # fmt: skip
 Decision: TypeAlias = Literal[
     "", "propose", "announce stop", "announce leave", "finish writes", "retire", "save", "leave", "linger", "exit",
-    "check", "report", "drop",
+    "load", "resume", "drop",
 ]  # fmt: skip
 
 
@@ -55,28 +53,17 @@ RESTARTS = (
     RestartRule("handing off", "handed off", "leave", "deregistering"),
     # A node acknowledges nothing from its retirement on, so that its file has every write that it has acknowledged.
     RestartRule("finishing", "writes finished", "retire", "retiring"),
-    RestartRule("retiring", "ring in use", "save", "holding"),
+    RestartRule("retiring", "store complete", "save", "holding"),
     RestartRule("holding", "not held", "leave", "deregistering"),
     RestartRule("deregistering", "lease ended", "linger", "lingering"),
     RestartRule("lingering", "saved", "exit", "stopped"),
 
-    # A loaded file stays on the disk until it is checked or dropped. The node acknowledges nothing before the file is
-    # gone.
-    RestartRule("loaded", "node has left", "", "used"),
-    RestartRule("loaded", "refused", "drop", "used"),
-    RestartRule("loaded", "has a place", "check", "checking"),
-    # Entries that are unchecked when the node stops are saved again.
-    RestartRule("checking", "node saves", "", "used"),
-    RestartRule("checking", "refused", "drop", "used"),
-    RestartRule("checking", "values wait", "report", "waiting"),
-    RestartRule("checking", "all decided", "report", "testifying"),
-    RestartRule("waiting", "node saves", "", "used"),
-    RestartRule("waiting", "refused", "drop", "used"),
-    RestartRule("waiting", "owner back or gone", "", "checking"),
-    # Other owners may check their files later. They need this file's versions until this node's store can serve as a
-    # confirming replica.
-    RestartRule("testifying", "refused", "drop", "used"),
-    RestartRule("testifying", "in sync", "drop", "used"),
+    # A file stays on the disk until it is used or dropped. The node acknowledges nothing before the file is gone.
+    RestartRule("found", "node has left", "", "used"),
+    RestartRule("found", "refused", "drop", "used"),
+    RestartRule("found", "has a place", "load", "loading"),
+    RestartRule("loading", "refused", "drop", "used"),
+    RestartRule("loading", "all stored", "resume", "used"),
 )  # fmt: skip
 
 

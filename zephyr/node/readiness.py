@@ -135,8 +135,8 @@ class Readiness:
     def _why_unsettled(self, view: ClusterView) -> str:
         if _awaits_place(self._settings.id, view):
             return _why_no_place(self._reconciler.swim.member.peer, view)
-        if self._restore.is_checking:
-            return f"checking the state file: {self._restore.pages_left} pages are left"
+        if self._restore.is_loading:
+            return f"loading the state file: {self._restore.pages_left} pages are left"
         if not self._rebalancing.is_done:
             return f"copying data: {self._rebalancing.pending} slots must still be fetched from other nodes"
         if self._rebalancing.awaits_bodies:

@@ -40,6 +40,7 @@ from zephyr.protocol.events import (
 )
 from zephyr.protocol.model import NO_RING, Instant, MemberState, NodeId
 from zephyr.pubsub.shutdown import PubSubShutdown
+from zephyr.replication.repair.restore import Restore
 from zephyr.ring.absence import Absence
 from zephyr.ring.record import RingRecord, version_of
 from zephyr.store.store import Store
@@ -91,8 +92,16 @@ class Shutdown:
     """Drives the shutdown state machine from `running` to `stopped`."""
 
     def __init__(
-        self, settings: Settings, control: ControlPlane, rings: RingInstaller, pubsub: PubSubShutdown, store: Store
+        self,
+        settings: Settings,
+        control: ControlPlane,
+        rings: RingInstaller,
+        pubsub: PubSubShutdown,
+        store: Store,
+        *,
+        restore: Restore,
     ) -> None:
+        self._restore = restore
         self.state: State = "running"
         self._settings = settings
         self._control = control
@@ -252,8 +261,8 @@ class Shutdown:
             case "writes finished":
                 # A script needs this node as an owner to complete. In a full stop, no owner is left for it anyway.
                 return now.monotonic_s >= self._state_ends_s and (self.is_finishing_writes or self._finish_pubsub(now))
-            case "ring in use":
-                return self._rings.record is self._reconciler.record
+            case "store complete":
+                return self._rings.record is self._reconciler.record and not self._restore.is_loading
             case "not held":
                 return not self._is_held() and self._finish_pubsub(now)
             case "lease ended":

@@ -47,6 +47,8 @@ class LossReport(Struct, frozen=True):
     """The affected slots of which no copy was found."""
     survived: int = 0
     """The `emptied` slots with an owner that turned out to be only cut off or paused."""
+    heard_unix_ms: int = 0
+    """When the first of the `nodes` was last heard before that. 0 if no member knows."""
 
     @property
     def lost(self) -> int:
@@ -73,10 +75,11 @@ class LossReport(Struct, frozen=True):
         when = f"at {first}" if is_brief else f"between {first} and {last}"
         cause = f"with {_listed(self.nodes)}" if self.nodes else "after all nodes had stopped"
         risk = "may have lost acknowledged writes"
+        heard = f" (last heard at {_moment(self.heard_unix_ms)})" if self.heard_unix_ms else ""
         if not self.lost:
-            return f"Data may have been lost {cause} {when}: {_percent(self.at_risk)} of the slots {risk}"
+            return f"Data may have been lost {cause}{heard} {when}: {_percent(self.at_risk)} of the slots {risk}"
         more = f", and another {_percent(self.at_risk)} {risk}" if self.at_risk else ""
-        return f"Data was lost {cause} {when}: {_percent(self.lost)} of the slots lost all their copies{more}"
+        return f"Data was lost {cause}{heard} {when}: {_percent(self.lost)} of the slots lost all their copies{more}"
 
 
 def slot_set(slots: Iterable[int]) -> int:
@@ -127,6 +130,7 @@ def _joined(one: LossReport, other: LossReport) -> LossReport:
         one.affected | other.affected,
         one.emptied | other.emptied,
         survived[0] | survived[1],
+        min([item.heard_unix_ms for item in (one, other) if item.heard_unix_ms], default=0),
     )
 
 
@@ -152,11 +156,12 @@ _UnixMs = Annotated[int, Meta(ge=0, lt=1 << 47)]
 _Slots = Annotated[bytes, Meta(max_length=SLOTS // 8)]
 
 
-class _PackedReport(Struct, array_like=True):
+class _PackedReport(Struct, array_like=True, omit_defaults=True):
     first_unix_ms: _UnixMs
     last_unix_ms: _UnixMs
     nodes: Annotated[tuple[Id, ...], Meta(max_length=MEMBERS_MAX)]
     slot_sets: tuple[_Slots, _Slots, _Slots]
+    heard_unix_ms: _UnixMs = 0
 
 
 _decode = msgpack.Decoder(Annotated[list[_PackedReport], Meta(max_length=REPORTS_MAX)]).decode
@@ -166,7 +171,11 @@ def pack_reports(reports: Iterable[LossReport]) -> bytes:
     """Return reports as msgpack; no bytes for none."""
     packed = [
         _PackedReport(
-            it.first_unix_ms, it.last_unix_ms, it.nodes, (_bytes(it.affected), _bytes(it.emptied), _bytes(it.survived))
+            it.first_unix_ms,
+            it.last_unix_ms,
+            it.nodes,
+            (_bytes(it.affected), _bytes(it.emptied), _bytes(it.survived)),
+            it.heard_unix_ms,
         )
         for it in reports
     ]
@@ -181,10 +190,14 @@ def unpack_reports(data: bytes) -> list[LossReport]:
         raise ValidationError(f"reports of lost data: {error}") from None
     if any(item.first_unix_ms > item.last_unix_ms for item in packed):
         raise ValidationError("a report of lost data that ends before it begins")
-    return [
-        LossReport(item.first_unix_ms, item.last_unix_ms, item.nodes, *map(int.from_bytes, item.slot_sets))
-        for item in packed
-    ]
+    return [_unpacked(item) for item in packed]
+
+
+def _unpacked(item: _PackedReport) -> LossReport:
+    affected, emptied, survived = map(int.from_bytes, item.slot_sets)
+    return LossReport(
+        item.first_unix_ms, item.last_unix_ms, item.nodes, affected, emptied, survived, item.heard_unix_ms
+    )
 
 
 def _bytes(slots: int) -> bytes:

@@ -7,6 +7,7 @@ Start with `coordinator`, which turns each request into a job. `replica` serves 
     peer_health                    one record of each peer, and whether it may serve, run updates, or be waited for
     silence, backlog               the detection of peers that do not answer, and the large values that may explain that
     reads, miss_causes             quorum reads with read repair and hedging, and the cause of a miss
+    confirmation, closing          the rule that keeps deleted values from returning, and the promise that it rests on
     group_reads                    reads of the keys with one hash tag, which first drop the expired ones
     writes, write_states           quorum writes, and their state machine
     plain_writes, sloppy_writes    last-write-wins writes, with a strict or a sloppy quorum
@@ -14,6 +15,6 @@ Start with `coordinator`, which turns each request into a job. `replica` serves 
     skew, flush_versions           clock skew detection, and the version of a flush
     pacing                         the timeouts, pauses and retries of background transfers
     paxos/                         updates, which are atomic read-modify-writes
-    repair/                        hinted handoff, anti-entropy, rebalancing, and the check of a state file
+    repair/                        hinted handoff, anti-entropy, rebalancing, and the loading of a state file
     large/, queries/, loss/        large collections, coverage queries, and the detection of lost data
 """

@@ -8,7 +8,7 @@ reports a removal. Each acknowledged write has reached an owner in that quorum.
 from typing import Final
 
 from zephyr.protocol.model import NodeId, Version
-from zephyr.store.record import VERSION_BYTES
+from zephyr.store.record import VERSION_BYTES, VERSION_ZERO
 
 WRITE_BYTES: Final = 12
 """This prefix of a version floor identifies the write. A ghost may be just below the version of its write
@@ -19,14 +19,24 @@ class OwnerCopy:
     """What a read knows of one owner's copy, from the owner's reply or from a read repair."""
 
     def __init__(self, version: Version, mark: bytes, counts: bool) -> None:  # noqa: FBT001
-        """`mark` is the version floor, optionally followed by a packed removal."""
+        """`mark` is that of `zephyr.protocol.operations.FoundRecord`."""
         self.version = version
-        self.mark: Version = mark
-        self.removal = b""
         self.counts = counts
         """Whether the owner counts towards the quorum."""
-        if len(mark) > VERSION_BYTES:
+        self.mark: Version = mark
+        """The version floor."""
+        self.removal = b""
+        self.verified: Version = b""
+        self.forgotten: Version = b""
+        """The watermark that matters: the first for an owner with a value, and the second for one without."""
+        size = len(mark)
+        if size >= 2 * VERSION_BYTES:
+            size -= VERSION_BYTES
+            self.mark, self.removal, self.forgotten = mark[:VERSION_BYTES], mark[VERSION_BYTES:size], mark[size:]
+        elif size > VERSION_BYTES:
             self.mark, self.removal = mark[:VERSION_BYTES], mark[VERSION_BYTES:]
+        elif len(version) > 0:
+            self.mark, self.verified = VERSION_ZERO, mark
 
 
 def agreed_removal(copies: dict[NodeId, OwnerCopy], newest: Version, need: int) -> bytes:

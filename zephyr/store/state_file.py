@@ -2,7 +2,7 @@
 
     8 bytes   `MAGIC`
     2 bytes   the format version
-    blocks    a header, any number of pages, snapshots and lists of slots, and an end mark
+    blocks    a header, the states of the slots, any number of pages, snapshots and lists of slots, and an end mark
 
 A block is a prefix of 17 bytes and a payload. All numbers are big-endian. The prefix is:
 
@@ -13,7 +13,10 @@ A block is a prefix of 17 bytes and a payload. All numbers are big-endian. The p
     4 bytes   CRC-32 of these 13 bytes, continued from the header's payload. So no block of another file passes
 
 The header is a `Departure` in msgpack, and a page is one of `zephyr.protocol.pages`. Flush marks are not saved: pages
-have no flushed entries, and the marks of later flushes outlast the file in the ring record.
+have no flushed entries, and the header's ring record has the marks.
+
+The states have the watermarks of each slot (`zephyr.protocol.slot_states`). A file from before cluster version 11 has
+none, and has forgotten everything before it was saved.
 
 A snapshot is the body of a large collection (`zephyr.store.large`), in blocks that follow each other. Each has the
 revision, whether the body is ranked, its start in four bytes, whether it is the last, and a page of the body. Only a
@@ -23,7 +26,7 @@ A list of slots names the slots that the pages since the last list have in full,
 first in two bytes, and then a bit for each slot from there on. Release 0.3 wrote none.
 
 Pages are independent. A damaged payload costs its page, and a damaged prefix the rest of the file. That is safe,
-because the absence of an entry from a file never counts as evidence (`zephyr.replication.repair.restore_evidence`).
+because a slot that is not loaded in full counts as forgotten (`zephyr.replication.repair.restore`).
 Snapshots count towards the size of their page, so a file that lacks its end has few bodies without a head.
 """
 
@@ -39,6 +42,7 @@ from zephyr.config import SLOTS
 from zephyr.protocol.events import Departure
 from zephyr.protocol.limits import PAGE_BYTES_MAX, PAGE_KEYS_MAX, SHARED_BYTES_MAX
 from zephyr.protocol.pages import SlotPart, pack_page
+from zephyr.protocol.slot_states import STATE_BYTES_MAX
 from zephyr.store.large.body import Body, Snapshot
 from zephyr.store.large.head import is_head, revision_of
 from zephyr.store.pages import slot_parts
@@ -63,6 +67,7 @@ _PAGE: Final = 2
 _END: Final = 3
 _SNAPSHOT: Final = 4
 _SLOTS: Final = 5
+_STATES: Final = 6
 _SLOTS_BYTES_MAX: Final = 2 + SLOTS // 8
 _SNAPSHOT_PREFIX: Final = struct.Struct(">16s?I?")
 
@@ -77,6 +82,8 @@ class StateWriter:
         is_saved: Callable[[int], bool],
         slots: Iterable[int],
         more: Callable[[int], Iterable[SlotPart]] = lambda _slot: (),
+        *,
+        states: bytes = b"",
     ) -> None:
         """The file has each of the ascending `slots` in full if it `is_saved`, and in any case what `more` returns."""
         self.entries = 0
@@ -86,6 +93,7 @@ class StateWriter:
         self._is_saved = is_saved
         self._slots = slots
         self._more = more
+        self._states = states
         self._seed = 0
         self._parts: list[SlotPart] = []
         """The page that is being filled."""
@@ -101,6 +109,7 @@ class StateWriter:
         header, store = encode(self._departure), self._store
         yield _START + self._block(_HEADER, header, 0)
         self._seed = crc32(header)
+        yield self._block(_STATES, self._states, 0) if self._states else b""
         for number, slot in enumerate(self._slots):
             if number % SLOTS_AT_ONCE == 0:
                 yield b""
@@ -224,6 +233,7 @@ class StateReader:
         """Whether further bytes would be ignored."""
         self.whole_slots: set[int] = set()
         """The slots that were loaded in full."""
+        self.states = b""
         self._has_gap = False
         """Whether a page was lost since the last list of slots."""
         self._has_room = has_room
@@ -309,6 +319,8 @@ class StateReader:
     def _wants(self, length: int) -> bool:
         if self._kind == _SLOTS:
             return length <= _SLOTS_BYTES_MAX
+        if self._kind == _STATES:
+            return length <= SLOTS * STATE_BYTES_MAX
         return self._kind in (_PAGE, _SNAPSHOT) and self._has_room(length + self._snapshot_bytes, self._count)
 
     def _take_payload(self, payload: bytes) -> None:
@@ -324,6 +336,8 @@ class StateReader:
             self._take_snapshot(payload if is_valid else b"")
         elif self._kind == _SLOTS:
             self._take_slots(payload if is_valid else b"")
+        elif self._kind == _STATES:
+            self.states = payload if is_valid else b""
         elif is_valid:
             self._keep(payload, self._count)
             self._entries += self._count

@@ -205,6 +205,14 @@ class Tree:
         digest = record_digest(record)
         self.account(slot, key, digest, digest, 0, 0)
 
+    def disturb(self, slot: int, digest: i64) -> None:
+        """Change the seen digests of all ranges of a slot, so that the other owners compare its entries again."""
+        waiting = [] if self.slots[slot] is _UNUSED else [self.slots[slot]]
+        while waiting:
+            node = waiting.pop()
+            node.account(digest, digest, 0, 0)
+            waiting += node.children or []
+
     def stored(self, key_range: int) -> TreeNode | None:
         """Return the node of a range; None if the range is only a part of a leaf."""
         if key_range < SLOTS:

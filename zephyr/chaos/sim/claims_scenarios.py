@@ -47,7 +47,7 @@ from zephyr.chaos.sim.update_client import UpdateClient
 from zephyr.chaos.values import around_threshold, incompressible
 from zephyr.config import Settings
 from zephyr.protocol.model import NodeId, ReadRequest, WriteRequest
-from zephyr.replication.repair.anti_entropy import ROUND_S
+from zephyr.replication.closing import INTERVAL_MAX_S
 
 NODES = (5, 6, 7)
 """Sizes of the cluster. The seed selects one."""
@@ -59,7 +59,7 @@ CALM_S = 5.0
 """Time for which the clients continue after the faults."""
 CATCH_UP_WITHIN_S = 60.0
 """Longest time from the last fault until every node is in sync."""
-REPAIR_S = ROUND_S + 15.0
+REPAIR_S = INTERVAL_MAX_S + 15.0
 """Time from then until the first inventory. It is enough for hints and a round of comparisons."""
 PROCESSES = 8
 THINK_S = 0.08

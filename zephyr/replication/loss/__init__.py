@@ -1,4 +1,4 @@
-"""Detection of lost data. It only observes: no request, and no decision about data, depends on it.
+"""Detection of lost data. It reports; `zephyr.replication.confirmation` decides about the data.
 
 Start with `grades`.
 

@@ -19,9 +19,11 @@ from zephyr.protocol.model import (
     Preview,
     RingVersion,
     ValueFacts,
+    Version,
 )
 from zephyr.protocol.operations import Inspect, Inspected, KeyFacts, Refusal, bad_request
 from zephyr.replication.jobs import JobContext
+from zephyr.replication.queries.confirmations import Confirmers, SlotsSaid
 from zephyr.replication.queries.coverage import CoverageQuery, ring_refusal
 from zephyr.replication.routes import SEARCH_S
 from zephyr.ring.slots import key_slot
@@ -51,17 +53,28 @@ def inspect(
 
 def _inspection(context: JobContext, slots: list[int], replies: dict[NodeId, Inspected]) -> Inspection:
     values: list[ValueFacts | None] = []
+    replies = {node_id: reply for node_id, reply in replies.items() if len(reply.keys) == len(slots)}
+    owners = Confirmers(context, {node_id: _said(slots, reply) for node_id, reply in replies.items()})
     for at, slot in enumerate(slots):
         placement = context.placements.of(slot)
         found: list[KeyFacts] = []
+        holders: dict[NodeId, Version] = {}
         for owner in placement.owners:
             reply = replies.get(owner)
-            if reply is not None and len(reply.keys) == len(slots) and (facts := reply.keys[at]) is not None:
+            if reply is not None and (facts := reply.keys[at]) is not None:
                 found.append(facts)
+                if facts.value is not None:
+                    holders[owner] = facts.version
         if len([copy for copy in found if copy.is_in_sync]) < max(1, placement.read_need()):
             return Inspection((), Failure.UNAVAILABLE, "too few replicas of some keys answered")
-        values.append(_newest_value(found))
+        is_confirmed = not holders or owners.confirm(slot, max(holders.values()), holders)
+        values.append(_newest_value(found) if is_confirmed else None)
     return Inspection(tuple(values))
+
+
+def _said(slots: list[int], reply: Inspected) -> SlotsSaid:
+    rows = zip(slots, reply.keys, strict=True)
+    return SlotsSaid(reply.states, [slot for slot, facts in rows if facts is None or not facts.is_in_sync])
 
 
 def _newest_value(found: list[KeyFacts]) -> ValueFacts | None:
@@ -95,7 +108,7 @@ def serve_inspect(
             rows.append(None)
             continue
         record, mark = context.store.current(slot, key, unix_ms)
-        facts = KeyFacts(mark if record is None else record_version(record), replica.knows(slot, key, record or mark))
+        facts = KeyFacts(mark if record is None else record_version(record), replica.knows(slot, key))
         if record is not None and is_group(key):
             record = group.record_of(record, name)
         if record is not None and not record_is_tombstone(record):
@@ -103,7 +116,7 @@ def serve_inspect(
             type_name = record_type(record).name.lower()
             facts.value = ValueFacts(type_name, value_bytes(record), record_expires_unix_ms(record), preview)
         rows.append(facts)
-    return Inspected(tuple(rows))
+    return Inspected(tuple(rows), replica.own_slots.pack({key_slot(name) for name in request.names}))
 
 
 class _OpenGroup:

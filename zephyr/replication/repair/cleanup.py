@@ -12,8 +12,8 @@ most of its previous owners are lost: that is reported, and an old copy may then
 Two cases differ:
 
 - A node that was removed from the ring drops nothing while it is out. It may have been cut off, and hold the last
-  copies of writes from its side of a partition. It brings them along when it joins again, apart from the stale
-  ones (`zephyr.replication.repair.stale_check`).
+  copies of writes from its side of a partition. It brings them along when it joins again, as far as the other
+  owners confirm them (`zephyr.replication.repair.slot_check`).
 - A node that an operator drained drops all its data. It followed each step of the change, so the new owners have their
   copies.
 """

@@ -69,7 +69,7 @@ export const EVENTS = {
   authority: ["a", "membership sources changed"],
   "saving-unrecorded": ["h", "saving, although the ring record lacks its stop"],
   "handing-off": ["H", "cannot keep its place"],
-  "values-dropped": ["d", "dropped its values from before a pause"],
+  "values-dropped": ["d", "dropped values that too few owners confirm"],
   "waiting-for-members": ["w", "waiting for members that may have saved"],
   outvoted: ["O", "outvoted by silent members"],
   "kept-ring-ignored": ["k", "ignored the ring record in its state folder"],

@@ -34,7 +34,7 @@ _FAULTS: Final[Cause] = frozenset(get_args(LossFact))
 
 def has_unchecked(node: Node) -> bool:
     """Return whether a node holds values of its file that it has neither stored nor dropped."""
-    return node.restore.pages_left > 0 or node.restore.is_waiting
+    return node.restore.pages_left > 0
 
 
 @dataclass

@@ -189,7 +189,7 @@ class LossWatch:
             for host, node in self._nodes().items()
             if self._simulation.is_running(host)
             and (node.record is not None and node.record.version == record.version)
-            and not (node.rebalancing.is_copying or has_unchecked(node) or node.rebalancing.transfers.drop.has_slices())
+            and not (node.rebalancing.is_copying or has_unchecked(node))
         }
 
     # --- processes --------------------------------------------------------------------------------------

@@ -69,7 +69,9 @@ class SurplusScan:
             if not listing.slots or node_id not in living or listing.caller.has_failed(now):
                 del self._listings[node_id]
             elif listing.caller.is_due(now):
-                effects.append(listing.caller.call(node_id, listing.request(), partial(self._take_page, listing), now))
+                effects.append(
+                    listing.caller.call(node_id, listing.request(b""), partial(self._take_page, listing), now)
+                )
         if not self._listings and self._is_merged:
             self._holders.end_scan()
         return effects

@@ -1,0 +1,49 @@
+"""Describes this node's copies of slots to its peers (`zephyr.protocol.slot_states`)."""
+
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from zephyr.protocol.model import Version
+from zephyr.protocol.slot_states import IN_SYNC, SlotState, pack_states
+from zephyr.store.store import Store
+
+LATE_WRITES_MAX: Final = 8192
+"""Limit of `OwnSlots.late_writes`, in 1 MB. Only the writes that were under way at a change of the ring are late."""
+
+
+class OwnSlots:
+    """Joins what the store, rebalancing and the audit each know of a slot."""
+
+    def __init__(
+        self,
+        store: Store,
+        standing: Callable[[int], int] = lambda _slot: IN_SYNC,
+        spread: Callable[[int], int] = lambda _slot: 0,
+    ) -> None:
+        self.spread = spread
+        self.began: Version = b""
+        """When this node began to fetch the slots whose checks are open. Empty without any."""
+        self.late_writes: set[Version] = set()
+        """The older versions that coordinators have written here since then. They are new writes, and no copies."""
+        self._standing = standing
+        self._watermarks = store.watermarks
+
+    def note_late_write(self, version: Version) -> None:
+        """Take note of a write whose version is not above all watermarks."""
+        if version < self.began and len(self.late_writes) < LATE_WRITES_MAX:
+            self.late_writes.add(version)
+
+    def state(self, slot: int) -> SlotState:
+        """Return the state of a slot."""
+        watermarks = self._watermarks
+        forgotten, verified = watermarks.forgotten(slot), watermarks.verified[slot]
+        return SlotState(self._standing(slot), self.spread(slot), forgotten, verified, watermarks.closed)
+
+    def pack(self, slots: Iterable[int]) -> bytes:
+        """Return the states of some slots for a peer or a state file. At cluster version 10, nobody reads them."""
+        watermarks = self._watermarks
+        alike: dict[tuple[int, int, Version, Version], list[int]] = {}
+        for slot in slots if watermarks.is_in_force else ():
+            fields = self._standing(slot), self.spread(slot), watermarks.forgotten(slot), watermarks.verified[slot]
+            alike.setdefault(fields, []).append(slot)
+        return pack_states([(SlotState(*fields, watermarks.closed), found) for fields, found in alike.items()])

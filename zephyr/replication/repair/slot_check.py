@@ -1,0 +1,291 @@
+"""The check that makes a fetched slot count: enough of its previous owners must confirm all that it holds.
+
+A new owner takes the place of one that has acknowledged writes. So it must know each of those writes, or have forgotten
+up to it, and must hold no value that one of them has replaced. Until its check, its values are only candidates, whether
+they come from its sources, from its own past or from a state file that is not current.
+
+Each source sends the state of a slot with its pages (`zephyr.protocol.slot_states`). When all have done so, the slot
+has its voters (`zephyr.replication.confirmation`):
+
+    the voters are                         this node has then forgotten up to         and keeps
+    N - W + 1 or more previous owners      the lowest version that so many have       what so many of them confirm
+    fewer: those that are in sync          the highest of theirs                      what all of them confirm
+    none                                   the moment at which it began to fetch      only later writes
+
+With one replica, no other owner could ever confirm a value, so nothing is dropped.
+
+A voter confirms all values at once if it has forgotten nothing newer than the other sources have verified. That is the
+usual case, and costs no request. Otherwise the values are checked one by one (`zephyr.replication.repair.value_check`).
+
+A slot from a current state file, and one that gets fewer owners, pass the same check with this node's own vote.
+"""
+
+from collections.abc import Callable, Collection, Iterable
+from math import inf
+from typing import Final, TypeAlias
+
+from zephyr.protocol.model import Instant, NodeId, Version
+from zephyr.protocol.slot_states import IN_SYNC, SlotState
+from zephyr.replication.confirmation import Voters, voters_of
+from zephyr.replication.loss.audit import LossAudit
+from zephyr.replication.repair.own_slots import OwnSlots
+from zephyr.replication.repair.transfer import TransferContext
+from zephyr.replication.repair.value_check import SlotDoubt, ValueCheck
+from zephyr.ring.ring import Owners
+from zephyr.store.digest import DIGEST_MASK
+from zephyr.store.ghosts import hash_key
+from zephyr.store.record import VERSION_MAX, VERSION_ZERO, version_after
+
+SLICE_SLOTS: Final = 1024
+"""Slots that one slice judges, in about 3 ms."""
+RETRY_S: Final = 0.5
+"""Pause before a slot is judged again, because an owner has not answered about its values."""
+
+_ADMITTED: Final = ""
+"""Stands for the senders of the values that have come by a write, a hint or a read's repair."""
+
+
+class _Sent:
+    """What one source has sent of the open slots."""
+
+    def __init__(self) -> None:
+        self.complete: dict[int, SlotState] = {}
+        self.begun: dict[int, SlotState] = {}
+        """The state at the first page of a slot that takes several."""
+        self.known: dict[int, Version] = {}
+        """Slot -> the version up to which all values from this source are known to be current."""
+
+    def remove(self, slots: Iterable[int]) -> None:
+        for slot in slots if self.complete or self.begun or self.known else ():
+            self.complete.pop(slot, None)
+            self.begun.pop(slot, None)
+            self.known.pop(slot, None)
+
+
+_Evidence: TypeAlias = tuple[
+    Owners, tuple[SlotState | None, ...], tuple[Version | None, ...], SlotState | None, Version
+]
+"""The owners, the state and the `known` of each source, this node's own vote, and what it has forgotten."""
+
+
+class SlotChecks:
+    """Collects what the sources say of each slot that this node fetches, and judges the slot when all have sent it."""
+
+    def __init__(
+        self,
+        transfers: TransferContext,
+        own_slots: OwnSlots,
+        audit: LossAudit,
+        values: ValueCheck,
+        on_passed: Callable[[list[int]], None],
+    ) -> None:
+        self.open: set[int] = set()
+        self.pending: set[int] = set()
+        """Those of the open slots that are not in sync. The others are handed over."""
+        self._untrusted = transfers.untrusted
+        """Those of the pending slots that are not from a current state file."""
+        self._transfers = transfers
+        self._id = transfers.settings.id
+        self._store = transfers.store
+        self._watermarks = transfers.store.watermarks
+        self._own_slots = own_slots
+        self._audit = audit
+        self._values = values
+        self._on_passed = on_passed
+        self._sent: dict[NodeId, _Sent] = {}
+        self._due: set[int] = set()
+        self._postponed: set[int] = set()
+        self._retry_s = inf
+        self._checked: dict[int, Version] = {}
+        """The slots whose values are being checked one by one -> the version at which their voters have closed."""
+
+    @property
+    def has_slices(self) -> bool:
+        """Whether `poll` would judge slots. The copies that they still lack come first."""
+        return len(self._due) > 0 and not self._values.survey.has_copies
+
+    def deadline(self) -> float:
+        """Return the monotonic second at which `poll` has other work."""
+        return self._retry_s
+
+    # --- rebalancing ----------------------------------------------------------------------------------
+
+    def owners_changed(self, now: Instant) -> None:
+        """Note that a scan for new slots begins. The slots that are being judged may have other voters now."""
+        if self._watermarks.is_in_force:
+            self._own_slots.began = began = version_after(self._transfers.clock.latest_unix_ms(now.unix_ms) - 1)
+            self._watermarks.watch_admissions(began)
+        self._values.cancel(self._checked)
+        self._due, self._postponed, self._checked = set(), set(), {}
+
+    def begin(self, slots: list[int], *, is_trusted: bool, is_in_sync: bool) -> None:
+        """Open the slots that this node begins to fetch, unless they are open already."""
+        opened = [slot for slot in slots if slot not in self.open] if self._watermarks.is_in_force else []
+        self._values.cancel(set(opened))
+        self.open.update(opened)
+        self.pending.update([] if is_in_sync else opened)
+        self._untrusted.update([] if is_trusted else opened)
+        own = self._sent.setdefault(self._id, _Sent())
+        for slot in opened if not self._store.is_unused else []:
+            self._watermarks.lowest_admitted.pop(slot, None)
+            if self._store.size(slot):
+                own.known[slot] = self._watermarks.verified[slot]
+
+    def remove(self, slots: set[int]) -> None:
+        """Give up the checks of these slots."""
+        slots = slots & self.open
+        self._values.cancel(slots & self._checked.keys())
+        self._forget(slots)
+
+    def _forget(self, slots: Collection[int]) -> None:
+        for found in (self.open, self.pending, self._untrusted, self._due, self._postponed):
+            found.difference_update(slots)
+        if not self.open:
+            self.open.clear()  # A set keeps its table otherwise.
+            self._sent, self._checked = {}, {}
+            return
+        for sent in self._sent.values():
+            sent.remove(slots)
+        for slot in slots if self._checked else ():
+            self._checked.pop(slot, None)
+
+    def take_values(self, source: NodeId, states: dict[int, SlotState], known: dict[int, Version]) -> None:
+        """Note a page: the state of its slots, and how far its values are known to be current."""
+        sent = self._sent.setdefault(source, _Sent())
+        for slot in known.keys() & self.open:
+            sent.known[slot] = min(known[slot], sent.known.get(slot, VERSION_MAX))
+            if slot in states:
+                sent.begun.setdefault(slot, states[slot])
+
+    def take_slots(self, source: NodeId, states: dict[int, SlotState]) -> None:
+        """Note the slots that a source has sent in full. Only its closing before their first pages counts."""
+        sent = self._sent.setdefault(source, _Sent())
+        for slot in states.keys() & self.open:
+            state, first = states[slot], sent.begun.pop(slot, None)
+            if first is not None and first.closed < state.closed:
+                state = SlotState(state.standing, state.spread, state.forgotten, state.verified, first.closed)
+            sent.complete[slot] = state
+
+    def end(self, slots: set[int]) -> None:
+        """Note that these slots wait for no source that can answer."""
+        self._due |= (slots & self.open) - self._checked.keys() - self._postponed
+
+    def rest(self) -> None:
+        """Note that no slot is open, and no scan may open one."""
+        self._own_slots.began = b""
+        self._own_slots.late_writes.clear()
+
+    # --- results --------------------------------------------------------------------------------------
+
+    def poll(self, now: Instant, *, has_time: bool) -> None:
+        """With `has_time`, judge the next slice of slots."""
+        if now.monotonic_s >= self._retry_s:
+            self._due, self._postponed, self._retry_s = self._due | self._postponed, set(), inf
+        if has_time and self.has_slices:
+            self.judge([self._due.pop() for _ in range(min(SLICE_SLOTS, len(self._due)))], now)
+
+    def judge(self, slots: list[int], now: Instant) -> None:
+        """Judge open slots that wait for no source."""
+        watermarks, holders = self._watermarks, self._audit.holders
+        senders, tables = [*self._sent, _ADMITTED], list(self._sent.values())
+        completes = [sent.complete for sent in tables]
+        knowns = [*[sent.known for sent in tables], watermarks.lowest_admitted]
+        alike: dict[_Evidence, list[int]] = {}  # Most slots share their evidence.
+        for slot in slots:
+            own = None if slot in self._untrusted else self._own_slots.state(slot)
+            states, known = tuple([it.get(slot) for it in completes]), tuple([it.get(slot) for it in knowns])
+            alike.setdefault((holders.owners(slot), states, known, own, watermarks.forgotten(slot)), []).append(slot)
+        for (owners, states, known, own, _), group in alike.items():
+            by_owner = {senders[at]: state for at, state in enumerate(states) if state is not None}
+            if own is not None:
+                by_owner[self._id] = own
+            by_sender = {senders[at]: version for at, version in enumerate(known) if version is not None}
+            self._judge_alike(group, owners, by_owner, by_sender, now)
+
+    def _judge_alike(
+        self,
+        slots: list[int],
+        owners: Owners,
+        states: dict[NodeId, SlotState],
+        known: dict[NodeId, Version],
+        now: Instant,
+    ) -> None:
+        """Judge slots with the same evidence. `known` has each sender of values, and how far those are current."""
+        audit, watermarks = self._audit, self._watermarks
+        voters = voters_of(self._transfers.settings, states, owners, audit.lost)
+        is_anybody_silent = any(owner not in states and owner not in audit.lost for owner in owners)
+        if voters.are_too_few and is_anybody_silent and self._id in states:
+            self._pass([slot for slot in slots if slot not in self.pending], VERSION_ZERO, now)
+            return  # A silent owner is not lost. A slot from a state file waits for it, and a hand-over does not.
+        others = [states[voter].closed for voter in voters.ids if voter != self._id]
+        closed = min(others, default=watermarks.closed if voters.ids else VERSION_ZERO)
+        if audit.holders.replicas == 1 and audit.ring.replicas == 1:
+            self._pass(slots, closed, now)
+            return
+        below, is_confirmed = self._inherit(slots, voters, states, known)
+        if not voters.ids:
+            kept = {slot for slot in slots if self._has_only_copy(slot, known)}
+            audit.note_emptied([slot for slot in slots if slot not in kept], has_dropped=self._id in known)
+            self._pass(sorted(kept), closed, now)
+            slots = [slot for slot in slots if slot not in kept]
+        if is_confirmed:
+            self._pass(slots, closed, now)
+        else:
+            self._checked.update(dict.fromkeys(slots, closed))
+            self._values.begin({slot: SlotDoubt(min(known.values()), below, self._on_checked) for slot in slots})
+
+    def _inherit(
+        self, slots: list[int], voters: Voters, states: dict[NodeId, SlotState], known: dict[NodeId, Version]
+    ) -> tuple[Version, bool]:
+        """Forget as much as the voters have. Return up to where values must be current, and whether all of them are.
+
+        From now on, the store admits only values that the voters would confirm.
+        """
+        watermarks, own_id = self._watermarks, self._id
+        forgotten = sorted([states[voter].forgotten for voter in voters.ids])
+        below = forgotten[voters.need - 1] if forgotten else self._own_slots.began
+        count = 0
+        for voter in voters.ids:
+            of_others = min([version for sender, version in known.items() if sender != voter], default=VERSION_MAX)
+            count += voter == own_id or states[voter].forgotten <= of_others
+        is_confirmed = count >= voters.need or not known
+        own_forgotten = watermarks.forgotten(slots[0])
+        for slot in slots if below > own_forgotten else []:
+            watermarks.forget(slot, below)
+        if own_id not in states:  # Candidates have not passed the gate, and this node may have forgotten their writes.
+            below = max(below, own_forgotten)
+            copied = [version for sender, version in known.items() if sender not in (own_id, _ADMITTED)]
+            is_confirmed = is_confirmed and own_forgotten <= min(copied, default=VERSION_MAX)
+        return below, is_confirmed
+
+    def _has_only_copy(self, slot: int, known: dict[NodeId, Version]) -> bool:
+        """Return whether all values of a slot are from one source in sync, which was lost between two of its pages."""
+        senders = [sender for sender in known if sender != _ADMITTED]
+        state = self._sent[senders[0]].begun.get(slot) if len(senders) == 1 else None
+        return state is not None and state.standing == IN_SYNC
+
+    def _on_checked(self, slot: int, doubt: SlotDoubt, now: Instant) -> None:
+        closed = self._checked.pop(slot)
+        if doubt.is_decided:
+            self._pass([slot], closed, now)
+        elif slot in self._untrusted:
+            self._postponed.add(slot)
+            self._retry_s = min(self._retry_s, now.monotonic_s + RETRY_S)
+        else:
+            self._pass([slot], VERSION_ZERO, now)  # It has held its values before. Reads and anti-entropy judge them.
+
+    def _pass(self, slots: list[int], closed: Version, now: Instant) -> None:
+        """Let slots count. Their values are verified up to the version at which the voters have closed."""
+        if not slots:
+            return
+        store = self._store
+        self._transfers.closing.close(closed, now)
+        self._watermarks.verify(slots, closed)
+        if store.evictions or store.refused:
+            # Of a value that it has evicted, this node may have inherited a deletion without having seen it.
+            digest = hash_key(self._id.encode() + self._own_slots.began) & DIGEST_MASK
+            for slot in self._untrusted.intersection(slots):
+                store.tree.disturb(slot, digest)
+        self._forget(slots)
+        self._transfers.progress += 1
+        self._on_passed(slots)

@@ -1,0 +1,257 @@
+"""Keeps deleted values from returning at cluster version 10, whose nodes tell each other no watermarks.
+
+Without them, a value wins over its absence. So a node that knows that it has been away asks the other owners about
+each older value (`zephyr.version_10.replies`), and gives none out before it has their answers:
+
+    the node                          keeps a value if                                otherwise
+    has lost its place, or has        an owner that did neither has the key           it drops the value, if N - W + 1
+    noticed a long pause                                                              such owners lack it
+    has started with a state file     an owner in sync has the key, or, after a       it drops the value
+                                      stop of all members, a majority of the files
+
+That costs a full cache its last copies. If the ring has too few owners that did neither, the value stays, and its slot
+is reported if any of them has run meanwhile. A value that an absent owner might confirm waits for that owner.
+
+A pause that is too short to notice goes unchecked, which is why cluster version 11 has its rule. The upgrade counts all
+slots as verified up to the lag.
+"""
+
+from collections.abc import Container
+from math import inf
+from typing import Final
+
+from zephyr.config import SLOTS
+from zephyr.protocol.events import Effect
+from zephyr.protocol.keys import Key
+from zephyr.protocol.model import Instant, NodeId, Version
+from zephyr.protocol.operations import CheckKeys, Fields, Message, RangePage, Refusal, Vouch, Vouched
+from zephyr.protocol.pages import SlotPart, pack_page, unpack_page
+from zephyr.protocol.peer import Status
+from zephyr.replication.repair.rebalancing import Rebalancing
+from zephyr.replication.repair.survey import DoubtedValue, Survey, keys_and_versions
+from zephyr.ring.record import RingRecord
+from zephyr.store.record import record_is_tombstone, version_after
+from zephyr.version_10 import replies
+from zephyr.version_10.partitions import applies_to
+from zephyr.version_10.unchecked import UncheckedValues
+
+RETRY_S: Final = 0.5
+"""Pause before the values that wait for an absent owner are looked at again."""
+
+_UNCHECKED: Final = Refusal(Status.UNCONFIRMED, ("may have stale values",))
+
+
+class StaleValues:
+    """Checks this node's older values after a pause, a removal or a start with a state file."""
+
+    def __init__(self, rebalancing: Rebalancing, now: Instant) -> None:
+        self.unchecked = UncheckedValues()
+        self.past = replies.OwnPast(now)
+        self.dropped_count = 0
+        self.waiting_for: set[NodeId] = set()
+        """The absent owners that values wait for."""
+        self._rebalancing = rebalancing
+        self._transfers = transfers = rebalancing.transfers
+        self._settings = transfers.settings
+        self._store = transfers.store
+        self._survey = Survey(transfers.store, transfers.calls, rebalancing.others, self)
+        self._record: RingRecord | None = None
+        self._place: tuple[int, int] | None = None
+        self._heard_unix_ms = now.unix_ms
+        """When this node last knew that it had that place."""
+        self._before: Version = b""
+        """The values below this version are checked."""
+        self._since_unix_ms = 0
+        self._files_needed: int | None = None
+        """None unless the values are from a state file. Then the files that confirm a value, or 0 if none can."""
+        self._stop = ""
+        self._unsearched: set[int] = set()
+        self._searching: set[int] = set()
+        self._undecided: dict[int, set[Key]] = {}
+        self._retry_s = inf
+
+    # --- state for other modules ----------------------------------------------------------------------
+
+    @property
+    def is_checking(self) -> bool:
+        """Whether slots are left that have not been searched once."""
+        return bool(self._unsearched)
+
+    @property
+    def waiting_count(self) -> int:
+        """Number of the values that wait for an absent owner."""
+        return sum(map(len, self.unchecked.slots.values()))
+
+    @property
+    def has_slices(self) -> bool:
+        """Whether `poll` needs time."""
+        return bool(self._searching) and self._survey.has_slices and self._may_ask
+
+    @property
+    def _may_ask(self) -> bool:
+        """Whether the ring in use is the newest, and has a place for this node."""
+        record = self._record
+        is_in_use = record is not None and record.version == self._rebalancing.version
+        return record is not None and is_in_use and record.owner_place(self._settings.id) is not None
+
+    def deadline(self) -> float:
+        """Return the monotonic second at which `poll` has other work."""
+        return min(self._survey.deadline(), self._retry_s) if self.unchecked.slots and self._may_ask else inf
+
+    def refusal(self) -> Refusal | None:
+        """Return the reply to a peer that wants values, while it must get none."""
+        return _UNCHECKED if self._unsearched else None
+
+    def hide_waiting(self, page: RangePage | Refusal) -> RangePage | Refusal:
+        """Take the values that wait for an absent owner out of a page."""
+        if self.unchecked.slots and isinstance(page, RangePage):
+            parts = unpack_page(page.parts)
+            page.parts = pack_page([it.only(it.entries.keys() - self.unchecked.slots.get(it.slot, ())) for it in parts])
+        return page
+
+    def for_file(self, part: SlotPart) -> SlotPart:
+        """Return what may be saved of a slot that is still being fetched.
+
+        At cluster version 10, a value in a file says that its node has acknowledged no later deletion. That is known
+        only of the values that were written while this node was an owner.
+        """
+        if self._store.watermarks.is_in_force:
+            return part
+        since = version_after(self._rebalancing.changed_unix_ms)
+        return part.only(
+            {key for key, record in part.entries.items() if record >= since or record_is_tombstone(record)}
+        )
+
+    # --- when -----------------------------------------------------------------------------------------
+
+    def follow(self, record: RingRecord | None, now: Instant) -> None:
+        """Take note of the newest record, before its ring is in use."""
+        if record is None:
+            return
+        self._record, place = record, record.owner_place(self._settings.id)
+        held = None if place is None else (record.created_unix_ms, place.since)
+        if held != self._place and self._place is not None:
+            self._on_return(self._heard_unix_ms - round(1000 * self._settings.lease_ttl), now)
+        if held is not None and held != self._place and self._unsearched:
+            self.past.returned_unix_ms = now.unix_ms
+        self._place, self._heard_unix_ms = held, now.unix_ms
+
+    def on_pause(self, began_unix_ms: int, now: Instant) -> None:
+        """Check all values, unless no write can have been acknowledged without this node."""
+        self._heard_unix_ms = min(self._heard_unix_ms, began_unix_ms)
+        if self._settings.confirmations(max(1, self._rebalancing.audit.holders.owners_per_slot)) > 1:
+            self._on_return(began_unix_ms, now)
+
+    def _on_return(self, since_unix_ms: int, now: Instant) -> None:
+        if self._record is not None and applies_to(self._record) and self._record.config.replicas > 1:
+            self._since_unix_ms = min(since_unix_ms, self._since_unix_ms) if self._unsearched else since_unix_ms
+            self._since_unix_ms = self._since_unix_ms or since_unix_ms
+            self._files_needed = self._files_needed if self.unchecked.slots else None
+            self.past.returned_unix_ms = now.unix_ms
+            self._begin(now)
+
+    def on_file(self, stop: str, files_needed: int, now: Instant) -> None:
+        """Check the values of a state file. The arguments are set if it is of a stop that all members may have had."""
+        if self._record is not None and applies_to(self._record):
+            self._stop, self._files_needed, self.past.has_voting_file = stop, files_needed, bool(stop)
+            self._begin(now)
+
+    def _begin(self, now: Instant) -> None:
+        slots = self._store.occupied_slots()
+        self._before = version_after(self._transfers.clock.latest_unix_ms(now.unix_ms))
+        self.unchecked.slots.clear()
+        self.unchecked.slots.update({slot: set() for slot in slots})
+        self._survey.remove(self._searching)
+        self._unsearched, self._searching, self._undecided = set(slots), set(slots), {}
+        self._survey.add(slots)
+
+    def ring_changed(self, record: RingRecord, now: Instant) -> None:
+        """Put the watermarks into force with cluster version 11, before anything else follows a ring."""
+        watermarks, closing = self._store.watermarks, self._transfers.closing
+        is_upgrade = not watermarks.is_in_force and not applies_to(record)
+        if watermarks.is_in_force and applies_to(record):
+            watermarks.unverify_all()
+        watermarks.is_in_force = not applies_to(record)
+        if is_upgrade:
+            closing.close(closing.proposal(now), now)
+            rebalancing = self._rebalancing
+            slots = [slot for slot in range(SLOTS) if slot not in self.unchecked.slots and rebalancing.is_whole(slot)]
+            watermarks.verify(slots, watermarks.closed)
+
+    def poll(self, living: Container[NodeId], now: Instant, *, has_time: bool) -> list[Effect]:
+        """Take the next step."""
+        if not self.unchecked.slots or not self._may_ask:
+            return []
+        if now.monotonic_s >= self._retry_s:
+            waiting = self.unchecked.slots.keys() - self._searching
+            due = sorted([slot for slot in waiting if all(item in living for item in self._rebalancing.others(slot))])
+            self._searching.update(due)
+            self._survey.add(due)
+            self._retry_s = now.monotonic_s + RETRY_S if len(due) < len(waiting) else inf
+        return self._survey.poll(living, now, has_time=has_time)
+
+    # --- the rules of the survey ----------------------------------------------------------------------
+
+    def is_in_doubt(self, slot: int, key: Key, version: Version) -> bool:
+        """Return whether to ask about a value."""
+        return version < self._before and self.unchecked.has(slot, key)
+
+    def question(self, values: list[DoubtedValue], _now: Instant) -> Message:
+        """Return the call to one owner."""
+        keys, versions = keys_and_versions(values)
+        if self._files_needed is None:
+            return CheckKeys(keys, versions, max(0, self._since_unix_ms))
+        return Vouch(keys, versions, self._stop)
+
+    def read(self, _node_id: NodeId, payload: Fields) -> bytes:
+        """Return an owner's statements."""
+        return Vouched.decode(payload).statements
+
+    def decide(self, values: list[DoubtedValue], now: Instant) -> None:
+        """Drop the values that are stale, and note those that must wait."""
+        audit, at_risk, missing = self._rebalancing.audit, set[int](), set[NodeId]()
+        for value in values:
+            said, others = list(value.said.values()), self._rebalancing.others(value.slot)
+            is_outdated = replies.NEWER in said
+            if not is_outdated and self._is_confirmed(said):
+                continue
+            need = self._settings.confirmations(max(1, audit.holders.owners_per_slot))
+            is_refuted = is_outdated or (self._files_needed is None and said.count(replies.ABSENT) >= need)
+            if not is_refuted and (silent := others.keys() - value.said.keys()):
+                self._undecided.setdefault(value.slot, set()).add(value.key)
+                self.waiting_for.update(silent)
+            elif is_refuted or self._files_needed is not None:
+                self._drop(value, is_outdated=is_outdated)
+            elif replies.ABSENT in said:
+                at_risk.add(value.slot)
+                missing.update([owner for owner, statement in value.said.items() if statement != replies.ABSENT])
+        self._transfers.progress += 1
+        if at_risk:
+            audit.report_unconfirmed(sorted(at_risk), missing | {self._settings.id}, now)
+
+    def _is_confirmed(self, said: list[int]) -> bool:
+        if self._files_needed is None:
+            return replies.KNOWN in said
+        has_files = 0 < self._files_needed <= 1 + said.count(replies.IN_FILE)
+        return replies.IN_SYNC in said or (has_files and replies.STAYED_WITHOUT not in said)
+
+    def _drop(self, value: DoubtedValue, *, is_outdated: bool) -> None:
+        if self._store.drop_unconfirmed(value.slot, value.key, value.version) and not is_outdated:
+            self.dropped_count += 1
+            copies = self._rebalancing.audit.copies
+            if self._files_needed is not None:
+                copies.thin_file(value.slot)
+            elif not copies.is_audited(value.slot):
+                copies.forget([value.slot])  # It must not seem to have come back with data that was lost.
+
+    def end_slot(self, slot: int, now: Instant) -> None:
+        """Give a slot out again, apart from the values that wait."""
+        self._unsearched.discard(slot)
+        self._searching.discard(slot)
+        if undecided := self._undecided.pop(slot, None):
+            self.unchecked.slots[slot] = undecided
+            self._retry_s = min(self._retry_s, now.monotonic_s + RETRY_S)
+        else:
+            del self.unchecked.slots[slot]
+        if not self.unchecked.slots:
+            self.waiting_for.clear()
