@@ -39,7 +39,7 @@ WITHOUT_A_ROW = {
         "hard-limits", "when-etcd-is-down", "under-overload", "when-a-node-is-ready", "known-limitations",
         "conditions-that-fail-although-the-value-is-the-same", "unknown-outcomes", "delays-of-up-to-a-second",
         "requests-that-wait-for-the-failed-node", "requests-sent-to-the-failed-node", "when-a-write-is-late",
-        "paused-nodes", "how-a-pause-is-counted", "clock-skew",
+        "paused-nodes", "how-a-pause-is-counted", "clock-skew", "when-most-nodes-die-during-a-pause",
     },
     "updates and messages": {"commands-that-divide-a-transaction", "an-owner-that-crashes-and-returns", "messages"},
     "cases of the rows WEAK_QUORUM and WRONG_CLOCK": {"in-a-network-partition", "2-convergence"},
@@ -95,11 +95,13 @@ def test_a_stop_excuses_a_stale_value_only_if_it_was_missed_or_an_owner_was_lost
             assert facts & {"owner lost", "stop missed"} or facts >= {"file outdated", "another copy lost"}
 
 
-@pytest.mark.parametrize("fact", ["one replica", "second owner absent", "cache full", "clocks stood still"])
-def test_what_spares_a_stale_value_its_report_spares_no_miss_and_excuses_nothing(fact):
-    assert (needs_report("miss", ["place kept", fact]), needs_report("stale", ["place kept", fact])) == (True, False)
-    assert needs_report("stale", ["no witness", fact]) == (fact != "one replica")
-    assert excuse_for("stale", ["place kept", fact]) is None
+def test_what_spares_a_wrong_answer_its_report_spares_no_other_and_excuses_nothing():
+    assert (needs_report("miss", ["one replica"]), needs_report("stale", ["one replica"])) == (True, False)
+    doubted = ["too few can confirm", "nothing dropped yet"]
+    assert (needs_report("miss", doubted), needs_report("stale", doubted)) == (False, True)
+    assert [needs_report("miss", [fact]) for fact in doubted] == [True, True]
+    assert excuse_for("stale", ["one replica", "deletions forgotten"]) is None
+    assert excuse_for("miss", ["nothing dropped yet", "deletions forgotten"]) is None
 
 
 @pytest.mark.parametrize("owners", range(1, 8))

@@ -2,11 +2,12 @@
 
 import pytest
 
-from tests.support.simulation.cluster import start_cluster
+from tests.support.simulation.cluster import gossip_seeds, start_cluster
 from zephyr.chaos.checks.excuses import Excuse
 from zephyr.chaos.sim.loss_scenarios import LossCluster
 from zephyr.chaos.sim.loss_watch import LossWatch
 from zephyr.chaos.sim.loss_watch.copies import Copies
+from zephyr.chaos.sim.loss_watch.standing import Standing, is_emptied
 from zephyr.protocol.events import Stop
 from zephyr.protocol.loss_report import LossReport, slot_set
 from zephyr.protocol.model import WriteRequest
@@ -63,13 +64,44 @@ def keys_of(watch, node_id):
     return keys
 
 
-def miss_a_deletion(cluster, watch, value=None):
-    """Let the paused n1 keep its old values while the others forget."""
-    watch.look()
-    write(cluster, watch, value)
-    assert stale_values(watch) == set()
+def forget(watch):
     with watch.forgetting():
         pass
+
+
+def miss_a_deletion(cluster, watch):
+    """Let the absent n1 keep its old values while the others forget."""
+    watch.look()
+    write(cluster, watch, None)
+    assert stale_values(watch) == set()
+    forget(watch)
+
+
+def save(cluster, watch, *node_ids):
+    for node_id in node_ids:
+        cluster.leave(node_id)
+    until(cluster, watch, lambda: all(cluster.nodes[node_id].stopped for node_id in node_ids))
+    assert cluster.files.keys() >= set(node_ids)
+
+
+def kill(cluster, watch, *node_ids):
+    for node_id in node_ids:
+        cluster.crash(node_id)
+    watch.look()
+
+
+def lose_files(watch, *node_ids):
+    for node_id in node_ids:
+        watch.note_lost_file(node_id)
+
+
+def written_without_n1():
+    """Return a cluster in which n1 is cut off, and has no value of the keys."""
+    cluster, watch = watched()
+    cluster.split("n1")
+    drop(cluster, "n1")
+    write(cluster, watch, b"new")
+    return cluster, watch
 
 
 # --- each copy needs a cause ------------------------------------------------------------------------------
@@ -116,8 +148,6 @@ def test_a_kill_does_not_excuse_two_files_that_confirm_each_other():
         cluster.leave(node_id)
     until(cluster, watch, lambda: len(cluster.files) == 2 and all(item.stopped for item in cluster.nodes.values()))
     assert misses(watch) == {}
-    watch.note_lost_file("n2")
-    assert misses(watch) == {key: {Excuse.OWNERS_KILLED, Excuse.KILL_AND_RESTART} for key in KEYS}
 
 
 @pytest.mark.parametrize(("left_s", "excuse"), [(3.0, None), (1.0, Excuse.LATE_HAND_OFF)], ids=["early", "late"])
@@ -174,22 +204,124 @@ def test_only_a_sole_owner_may_lose_keys_by_stopping_during_another_ring_change(
     assert (list(watch.reports.due), stale_values(watch)) == (KEYS * is_excused, set())
 
 
-@pytest.mark.parametrize(
-    ("replicas", "pause_s", "is_excused"),
-    [(3, 2.0, True), (3, 0.5, False), (2, 2.0, False), (1, 2.0, False)],
-)
-def test_the_survivor_of_two_kills_may_lose_its_values_only_after_a_long_pause_and_with_three_replicas(
-    replicas, pause_s, is_excused
-):
-    cluster, watch = watched(replicas=replicas, restart_grace=5.0, **BRISK)
-    own = {key for key in KEYS if "n1" in watch.owners(key)}
-    cluster.pause("n1", pause_s)
-    cluster.crash("n2")
-    cluster.crash("n3")
+def test_the_survivor_of_two_kills_must_keep_its_values_even_after_a_long_pause():
+    cluster, watch = watched(restart_grace=5.0, **BRISK)
+    cluster.pause("n1", 2.0)
+    kill(cluster, watch, "n2", "n3")
     until(cluster, watch, lambda: watch.record.holder_ids == ("n1",))
     drop(cluster, "n1")
-    excused = {key: rows for key, rows in misses(watch).items() if key in own}
-    assert excused == {key: {Excuse.LONE_SLEEPER, Excuse.OWNERS_KILLED} for key in own if is_excused}
+    assert misses(watch) == {}
+
+
+# --- the misses that the rule against stale values costs --------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("standings", "confirmations", "expected"),
+    [
+        ("IN_SYNC NONE NONE", 2, False),
+        ("SAVED SAVED NONE", 2, False),
+        ("SAVED NONE NONE", 2, True),
+        ("SAVED NONE", 1, False),
+        ("SAVED SAVED NONE", 3, True),
+        ("NONE NONE NONE", 2, True),
+    ],
+)
+def test_a_slot_is_emptied_only_with_too_few_files_and_no_owner_in_sync(standings, confirmations, expected):
+    assert is_emptied([Standing[name] for name in standings.split()], confirmations) == expected
+
+
+@pytest.mark.parametrize("has_restarted", [False, True])
+def test_two_kills_excuse_the_unchecked_file_of_a_single_stop_and_need_a_report(has_restarted):
+    cluster, watch = watched()
+    save(cluster, watch, "n1")
+    cluster.switch_etcd(is_up=False)
+    kill(cluster, watch, "n2")
+    assert misses(watch) == {}
+    if has_restarted:
+        cluster.copy_s = 60.0
+        cluster.restart("n1")
+        until(cluster, watch, lambda: cluster.node("n1").record is not None)
+        assert misses(watch) == {}
+    kill(cluster, watch, "n3")
+    assert misses(watch) == {key: {Excuse.OWNERS_KILLED, Excuse.EMPTIED_SLOT} for key in KEYS}
+    assert list(watch.reports.due) == KEYS
+
+
+def test_two_kills_do_not_excuse_a_file_that_has_passed_a_check():
+    cluster, watch = watched()
+    save(cluster, watch, "n1")
+    cluster.restart("n1")
+    until(cluster, watch, lambda: cluster.is_serving(IDS))
+    until(cluster, watch, lambda: watch.standing("n1", key_slot(KEYS[0])) == Standing.IN_SYNC)
+    watch.follow()
+    kill(cluster, watch, "n2", "n3")
+    drop(cluster, "n1")
+    assert misses(watch) == {}
+
+
+def test_the_last_file_of_a_recorded_full_stop_must_keep_its_keys():
+    cluster, watch = watched()
+    save(cluster, watch, *IDS)
+    lose_files(watch, "n2", "n3")
+    assert misses(watch) == {}
+    lose_files(watch, "n1")
+    assert misses(watch) == {key: {Excuse.OWNERS_KILLED} for key in KEYS}
+
+
+@pytest.mark.parametrize(("back", "is_awaited"), [(["n1"], True), (["n1", "n2"], False), (["n1", "n4"], False)])
+def test_no_timer_may_remove_a_member_of_a_full_stop_until_enough_are_back_or_new_ids_come(back, is_awaited):
+    cluster, watch = watched()
+    save(cluster, watch, *IDS)
+    stop = watch.record
+    cluster.start_nodes(*back)
+    cluster.now_s += cluster.settings.restart_grace + 1
+    watch._note_record(stop.next("n1", "the grace has ended", lost=["n3"]))
+    assert {it.has_lost_owner for it in watch.copies.values()} == {not is_awaited}
+
+
+def test_a_missed_write_may_miss_once_its_owner_has_forgotten_and_a_holder_is_lost():
+    cluster, watch = written_without_n1()
+    forget(watch)
+    assert misses(watch) == {}
+    cluster.stop("n2")
+    assert misses(watch) == {}, "a silent owner is not lost"
+    kill(cluster, watch, "n2")
+    assert misses(watch) == {key: {Excuse.UNCONFIRMED_WRITE} for key in KEYS}
+    assert (watch.reports.due, stale_values(watch)) == ({}, set())
+    drop(cluster, "n3")
+    assert (list(misses(watch)), list(watch.reports.due)) == (KEYS, KEYS)
+
+
+@pytest.mark.parametrize("case", ["nothing is forgotten", "it has an older value", "it was repaired", "it is lost"])
+def test_a_missed_write_must_survive_one_kill_if(case):
+    if case == "it has an older value":
+        cluster, watch = watched()
+        cluster.split("n1")
+        write(cluster, watch, b"new")
+    else:
+        cluster, watch = written_without_n1()
+    if case != "nothing is forgotten":
+        forget(watch)
+    if case == "it was repaired":
+        cluster.heal()
+        until(cluster, watch, lambda: all(cluster.node("n1").store.stored(key_slot(key), key) for key in KEYS))
+    if case == "it is lost":
+        kill(cluster, watch, "n1")
+    kill(cluster, watch, "n2")
+    assert misses(watch) == {}
+
+
+def test_the_keys_of_a_slot_whose_owners_were_all_removed_may_miss_and_need_a_report():
+    cluster, watch = watched()
+    for node_id in IDS:
+        cluster.stop(node_id)
+    watch.look()
+    watch._note_record(watch.record.next("n4", "two are silent", lost=IDS[:2]))
+    assert misses(watch) == {}
+    watch._note_record(watch.record.next("n4", "so is the third", lost=IDS[2:]))
+    assert misses(watch) == {key: {Excuse.OWNERS_REMOVED} for key in KEYS}
+    assert (list(watch.reports.due), stale_values(watch)) == (KEYS, set())
 
 
 # --- an excuse ends ---------------------------------------------------------------------------------------
@@ -206,25 +338,16 @@ def test_an_owner_that_was_removed_excuses_nothing_once_it_is_back_with_its_copi
     assert misses(watch) == {}
 
 
-def test_an_old_value_is_not_excused_after_all_owners_have_the_new_one():
-    cluster, watch = watched()
-    cluster.stop("n1")
-    miss_a_deletion(cluster, watch, b"new")
-    cluster.resume("n1")
-    assert stale_values(watch) == {Excuse.UNREPAIRED_OWNER}
-    until(cluster, watch, lambda: not any(it.older_values({"n1": cluster.node("n1")}) for it in watch.copies.values()))
-    assert stale_values(watch) == set()
-
-
 def test_no_excuse_ends_between_a_read_and_its_verdict():
-    cluster, watch = watched()
+    cluster, watch = watched(replicas=1, **BRISK)
+    own = keys_of(watch, "n1")
     cluster.stop("n1")
-    miss_a_deletion(cluster, watch, b"new")
-    cluster.resume("n1")
+    until(cluster, watch, lambda: cluster.is_serving(["n2", "n3"]))
     with watch.reading():
-        cluster.wait(1)
-    assert watch.excuse_stale(KEYS[0], b"old") == {Excuse.UNREPAIRED_OWNER}
-    assert stale_values(watch) == set()
+        cluster.resume("n1")
+        until(cluster, watch, lambda: cluster.is_serving(IDS) and watch.record.step == "settled")
+    assert watch.excuse_miss(own[0]) == {Excuse.OWNERS_KILLED}
+    assert misses(watch) == {}
 
 
 def test_a_partition_excuses_no_write_of_the_majority():
@@ -257,39 +380,82 @@ def test_a_wipe_excuses_a_founder_only_until_etcd_has_a_ring_again(is_wiped_agai
 # --- stale values and reports -----------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize(
-    ("pause", "beside", "needs_report"),
-    [
-        pytest.param("stop", lambda _cluster: None, True, id="alone"),
-        pytest.param("stop", lambda cluster: cluster.crash("n2"), False, id="a second owner is absent"),
-        pytest.param(
-            "stop", lambda cluster: setattr(cluster.node("n2").store.memory, "limit_bytes", 1), False, id="full"
-        ),
-        pytest.param("suspend", lambda _cluster: None, False, id="its clocks stand still"),
-    ],
-)
-def test_the_old_value_of_an_owner_that_has_kept_its_place_needs_a_report_unless(pause, beside, needs_report):
+@pytest.mark.parametrize("fault", ["stop", "suspend", "split"])
+def test_the_old_value_of_an_owner_that_has_kept_its_place_is_not_excused_by_a_second_fault(fault):
     cluster, watch = watched()
-    getattr(cluster, pause)("n1")
+    getattr(cluster, fault)("n1")
     miss_a_deletion(cluster, watch)
-    assert stale_values(watch) == set()
-    beside(cluster)
+    kill(cluster, watch, "n2")
+    cluster.heal()
     cluster.resume("n1")
-    assert stale_values(watch) == {Excuse.UNREPAIRED_OWNER}
-    assert list(watch.reports.due) == KEYS * needs_report
-    assert bool(list(watch.reports.missing())) == needs_report
+    assert stale_values(watch) == set()
 
 
-@pytest.mark.parametrize("pause", ["stop", "suspend"])
-@pytest.mark.parametrize(("replicas", "excuses"), [(3, set()), (1, {Excuse.UNCHECKED_OWNER})])
-def test_the_values_of_a_removed_owner_are_excused_at_its_return_only_without_a_witness(replicas, excuses, pause):
-    cluster, watch = watched(replicas=replicas, **BRISK)
-    getattr(cluster, pause)("n1")
+def test_the_loss_of_both_owners_that_had_a_write_excuses_only_the_survivors_value_and_needs_a_report():
+    cluster, watch = watched()
+    cluster.split("n1")
+    write(cluster, watch, b"newer")
+    write(cluster, watch, None)
+    kill(cluster, watch, "n2", "n3")
+    assert (stale_values(watch), list(watch.reports.due)) == ({Excuse.ONLY_STALE_OWNER}, KEYS)
+    assert watch.excuse_stale(KEYS[0], b"newer") == set()
+
+
+def test_two_owners_that_are_cut_off_together_excuse_an_old_value_once_they_are_removed():
+    cluster, watch = watched(5, **BRISK)
+    key = KEYS[0]
+    pair = watch.owners(key)[:2]
+    cluster.split(*pair)
+    write(cluster, watch, None, [key], at=pair[0])
+    assert watch.excuse_stale(key, b"old") == set()
+    until(cluster, watch, lambda: not any(map(watch.record.owner_place, pair)))
+    assert (watch.excuse_stale(key, b"old"), list(watch.reports.due)) == ({Excuse.ONLY_STALE_OWNER}, [key])
+
+
+def test_the_file_of_a_single_stop_never_decides_alone():
+    cluster, watch = watched()
+    save(cluster, watch, "n1")
+    miss_a_deletion(cluster, watch)
+    kill(cluster, watch, "n2", "n3")
+    assert stale_values(watch) == set()
+
+
+def test_the_file_of_a_recorded_full_stop_may_decide_alone():
+    cluster, watch = watched()
+    cluster.tcp_stalled["n1"] = True
+    write(cluster, watch, None)
+    save(cluster, watch, *IDS)
+    lose_files(watch, "n2")
+    assert stale_values(watch) == set()
+    lose_files(watch, "n3")
+    assert stale_values(watch) == {Excuse.ONLY_STALE_OWNER}
+
+
+@pytest.mark.parametrize(("has_etcd", "excuses"), [(True, set()), (False, {Excuse.ONLY_STALE_OWNER})])
+def test_a_removed_owner_may_decide_alone_only_without_etcd(has_etcd, excuses):
+    cluster, watch = watched(**BRISK, **({} if has_etcd else {"etcd": (), "join": gossip_seeds(3)}))
+    cluster.stop("n1")
     until(cluster, watch, lambda: cluster.is_serving(["n2", "n3"]))
     miss_a_deletion(cluster, watch)
-    cluster.resume("n1")
-    until(cluster, watch, lambda: "n1" in watch.record.ids)
+    kill(cluster, watch, "n2", "n3")
+    assert stale_values(watch) == excuses
+
+
+@pytest.mark.parametrize(("replicas", "excuses"), [(3, set()), (2, set()), (1, {Excuse.REMOVED_SOLE_OWNER})])
+def test_a_removed_owner_may_bring_a_forgotten_deletion_back_only_with_one_replica(replicas, excuses):
+    cluster, watch = watched(replicas=replicas, **BRISK)
+    cluster.stop("n1")
+    until(cluster, watch, lambda: cluster.is_serving(["n2", "n3"]))
+    miss_a_deletion(cluster, watch)
     assert (stale_values(watch), watch.reports.due) == (excuses, {})
+
+
+@pytest.mark.parametrize(("replicas", "excuses"), [(3, set()), (2, {Excuse.FOUNDER})])
+def test_a_founder_excuses_no_old_value_with_etcd_and_three_replicas(replicas, excuses):
+    cluster, watch = watched(replicas=replicas)
+    kill(cluster, watch, "n1")
+    watch.copies[KEYS[0]].facts.add("founder")
+    assert (stale_values(watch), misses(watch)) == (excuses, {KEYS[0]: {Excuse.FOUNDER}})
 
 
 def test_a_report_excuses_nothing_and_is_false_for_a_slot_that_has_lost_no_owner():

@@ -21,7 +21,8 @@ from zephyr.protocol.events import StateSpent
 from zephyr.protocol.model import WriteRequest
 from zephyr.replication.loss import audit
 from zephyr.replication.loss.log import LossLog
-from zephyr.replication.repair import restore, restore_evidence
+
+OF_MISSED_WRITES = {Excuse.UNKNOWN_WRITE, Excuse.UNCONFIRMED_WRITE}
 
 
 def played(text):
@@ -110,20 +111,15 @@ def test_a_cluster_that_is_founded_when_nothing_is_left_of_the_last_one_need_not
     assert (result.failure, result.excuses - {Excuse.UNKNOWN_WRITE}) == ("", {Excuse.OWNERS_KILLED})
 
 
-@pytest.mark.parametrize(
-    ("text", "excuses"),
-    [
-        (
-            "4 kill:n1 term:n2@copy+ term-all@copy+",
-            {Excuse.OWNERS_KILLED, Excuse.LATE_HAND_OFF, Excuse.KILL_AND_RESTART},
-        ),
-        ("3-no-folder term:n1 term-all start:n1@switch", {Excuse.OWNERS_KILLED}),
-    ],
-    ids=["a stop after a second loss", "a start as the last node leaves"],
-)
-def test_a_stop_that_loses_owners_is_excused_and_its_report_is_true(text, excuses):
-    result = played(text)
-    assert (result.failure, result.excuses - {Excuse.UNKNOWN_WRITE}) == ("", excuses)
+def test_a_full_stop_after_a_second_loss_costs_only_the_writes_that_its_survivor_has_missed():
+    result = played("4 kill:n1 term:n2@copy+ term-all@copy+")
+    of_lost_holders = {Excuse.OWNERS_KILLED, Excuse.LATE_HAND_OFF, Excuse.ONLY_STALE_OWNER}
+    assert (result.failure, result.excuses - of_lost_holders - OF_MISSED_WRITES) == ("", set())
+
+
+def test_a_start_as_the_last_node_leaves_is_excused_and_its_report_is_true():
+    result = played("3-no-folder term:n1 term-all start:n1@switch")
+    assert (result.failure, result.excuses - {Excuse.UNKNOWN_WRITE}) == ("", {Excuse.OWNERS_KILLED})
 
 
 def test_a_full_stop_without_state_folders_loses_everything_and_must_report_it(monkeypatch):
@@ -145,14 +141,12 @@ def test_it_is_red_if_a_drain_is_reported_as_a_loss(monkeypatch):
     [
         ("3-one-copy term:n1 pause:n2@switch term:n3@switch", Excuse.SOLE_OWNER_STOPS),
         ("3-one-copy add term:n1@switch cut-etcd:n1@switch", Excuse.SOLE_OWNER_STOPS),
-        ("4-no-etcd kill:n1 term-all@copy+ start:n3 pause:n3 kill:n3 start:n2 start:n3", Excuse.SECOND_OWNER_LOST),
         (
             "3-no-etcd term:n2 pause:n3 drain:n1 stop@switch start:n2 resume term:n2@copy",
             Excuse.STALE_AFTER_MISSED_STOP,
         ),
-        ("4 etcd-stop kill:n3 kill:n4 pause:n1 start:n3 etcd-start nothing resume", Excuse.CUT_OFF_OWNER),
         ("3-no-etcd term:n2 pause:n3 drain:n1 stop@switch start:n2 resume term:n2@copy", Excuse.MISSED_STOP),
-        ("3-one-copy pause:n2 resume pause:n2@switch", Excuse.UNCHECKED_OWNER),
+        ("3-one-copy pause:n2 resume pause:n2@switch", Excuse.REMOVED_SOLE_OWNER),
     ],
     ids=lambda item: getattr(item, "name", item),
 )
@@ -261,7 +255,7 @@ def test_killing_all_owners_excuses_a_loss():
 @pytest.mark.nightly
 def test_an_owner_that_was_removed_while_paused_stays_lost_in_an_unfinished_ring_change():
     result = played("3-one-copy pause:n1 etcd-stop resume")
-    assert (result.failure, result.excuses) == ("", {Excuse.OWNERS_KILLED, Excuse.UNCHECKED_OWNER})
+    assert (result.failure, result.excuses) == ("", {Excuse.OWNERS_KILLED, Excuse.REMOVED_SOLE_OWNER})
 
 
 @pytest.mark.nightly
@@ -277,9 +271,17 @@ def test_a_deletion_may_be_undone_if_all_owners_that_know_it_exit_before_their_h
 
 
 @pytest.mark.nightly
-def test_a_full_stop_before_a_dead_owners_writes_are_copied_reports_their_loss():
-    result = played("3 cut-etcd:n1 kill:n2 term-all@copy+")
-    assert (result.failure, result.excuses) == ("", {Excuse.OWNERS_KILLED, Excuse.KILL_AND_RESTART})
+@pytest.mark.parametrize(
+    "text",
+    [
+        "3 cut-etcd:n1 kill:n2 term-all@copy+",
+        "4-no-etcd kill:n1 term-all@copy+ start:n3 pause:n3 kill:n3 start:n2 start:n3",
+    ],
+)
+def test_the_last_file_of_a_full_stop_keeps_its_keys(text):
+    result = played(text)
+    assert result.failure == ""
+    assert result.excuses.isdisjoint({Excuse.KILL_AND_RESTART, Excuse.SECOND_OWNER_LOST, Excuse.EMPTIED_SLOT})
 
 
 @pytest.mark.nightly
@@ -316,7 +318,7 @@ def test_a_read_may_wait_while(text):
 )
 def test_a_paused_member_that_outlasts_a_handoff_costs_no_key(text):
     result = played(text)
-    assert (result.failure, result.excuses - {Excuse.UNREPAIRED_OWNER}) == ("", set())
+    assert (result.failure, result.excuses) == ("", set())
 
 
 def test_a_sole_owner_without_etcd_hands_off_behind_a_ring_change():
@@ -338,16 +340,13 @@ def test_a_sole_owner_whose_heir_is_paused_loses_nothing_with_the_default_drain_
     drain_timeout = Settings().drain_timeout
     monkeypatch.setattr(world, "settings_for", lambda it: replace(settings_for(it), drain_timeout=drain_timeout))
     result = played("3-one-copy term:n1 pause:n2@switch term:n3@switch")
-    assert (result.failure, result.excuses - {Excuse.OWNERS_KILLED, Excuse.UNCHECKED_OWNER}) == ("", set())
+    assert (result.failure, result.excuses - {Excuse.OWNERS_KILLED, Excuse.REMOVED_SOLE_OWNER}) == ("", set())
 
 
 @pytest.mark.nightly
 def test_no_stale_value_returns_after_a_pause_a_stop_and_a_kill():
     result = played("3 pause:n3 term-all kill:n2@copy")
-    assert (result.failure, result.excuses - {Excuse.UNKNOWN_WRITE}) == (
-        "",
-        {Excuse.OWNERS_KILLED, Excuse.KILL_AND_RESTART},
-    )
+    assert (result.failure, result.excuses - OF_MISSED_WRITES - {Excuse.OWNERS_KILLED}) == ("", set())
 
 
 @pytest.mark.nightly
@@ -389,14 +388,8 @@ def test_a_small_share_passes():
     assert [result.failure for result in results if result.failure] == []
 
 
-@pytest.mark.nightly
-def test_it_is_red_if_a_node_serves_an_unchecked_page(monkeypatch):
-    monkeypatch.setattr(restore, "weigh", lambda *_: restore_evidence.IN_SYNC)
-    assert played("3 term:n1").failure.startswith("revived")
-
-
 def test_it_is_red_if_a_file_outlasts_an_acknowledged_deletion(monkeypatch):
     sequence = "3 stop start:n1 start:n2 kill:n1 kill:n2"
     assert played(sequence).failure == ""
     monkeypatch.setattr(World, "_spend", lambda world, node: world.at(0, lambda: world._handle(node, StateSpent())))
-    assert played(sequence).failure.startswith("revived")
+    assert played(sequence).failure.startswith(("revived", "silent"))  # The lost holders may excuse the value.

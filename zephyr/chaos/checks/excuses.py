@@ -32,8 +32,9 @@ Anomaly: TypeAlias = Literal["miss", "stale", "repeat"]
 """In a *repeat*, reads see a write while it runs, then another value, and then that write again."""
 
 LossFact: TypeAlias = Literal[
-    "owner lost", "drain timeout ran out", "stop missed", "no owner stayed", "woke alone", "sole owner stopped"
-]
+    "owner lost", "drain timeout ran out", "stop missed", "no owner stayed", "unchecked file",
+    "sole owner stopped",
+]  # fmt: skip
 """The fault by which one copy of the key's last write has gone.
 
     owner lost              its node was killed, was removed while unresponsive, lost its file, or could not hand off
@@ -41,32 +42,33 @@ LossFact: TypeAlias = Literal[
     stop missed             it saved without etcd, and a member that has missed that, and does not wait, has changed
                             the ring
     no owner stayed         it saved while etcd was down, no owner kept running, and another member has changed the ring
-    woke alone              it has a state folder, and the key more than two owners. Less than half of the ring was
-                            there after its long pause, and then a member was removed
+    unchecked file          it saved in a single or unrecorded stop, and has passed no check since. Losses have left
+                            the slot with no owner in sync, and with fewer than N-W+1 such files
     sole owner stopped      the cluster has one replica, and the node stopped during another change of the ring
 """
 CopyFact: TypeAlias = Literal[
     "copy in a file", "file outdated", "minority left", "no copy left", "another copy lost", "second owner lost",
-    "older copy left",
+    "older copy left", "all owners removed",
 ]  # fmt: skip
 """What else was true of that copy, or of the write, when no owner had it in memory any more.
 
     copy in a file       the copy was saved, and has not been in memory since
-    file outdated        its node has lost its place since, or had stopped before the rest
-    minority left        too few owners had the write to confirm that file
+    file outdated        its node has lost its place since, or was still fetching the slot when it saved
+    minority left        the copies that count are not a majority of the owners
     no copy left         no owner had it in memory
     another copy lost    one of its copies has gone by a fault
     second owner lost    two owners were killed, or removed while unresponsive, and healing did not end in between
-    older copy left      a node had the value that the read has returned
+    older copy left      an owner that may decide the slot alone had the value that the read has returned. With etcd
+                         and three replicas or more, only a bare majority had acknowledged the write
+    all owners removed   each owner has lost its place while it still had its process or its file
 """
-ForgettingFact: TypeAlias = Literal["deletions forgotten", "place kept", "no witness", "cut off from a loss"]
-"""The scenario has deleted more keys than nodes remember, while an owner with an older copy was still unrepaired.
+ForgettingFact: TypeAlias = Literal["deletions forgotten", "too few can confirm", "sole owner removed"]
+"""The scenario has deleted more keys than nodes remember, while a node still lacked the key's last write.
 
-    place kept            that owner has gone on with its place
-    no witness            it was removed. At its return, no other owner has had the slot all the time, or another node
-                          that was removed has a value of the key too
-    cut off from a loss   it was removed after a pause that began while half of the ring was silent, and two owners of
-                          the slot were lost
+    too few can confirm   that node is an owner, and has no value of the key. Before its repair, an owner that had the
+                          write was lost, so that only a minority has it
+    sole owner removed    the cluster has one replica, and that node had the value that the read has returned. It
+                          had been removed, and did not serve the slot again yet
 """
 RequestFact: TypeAlias = Literal[
     "weak quorum", "sloppy write", "plain write", "w=1 write from a wrong clock", "unknown outcome",
@@ -74,12 +76,11 @@ RequestFact: TypeAlias = Literal[
 ]  # fmt: skip
 ClusterFact: TypeAlias = Literal["founder", "evicted", "ring changes", "fault"]
 """`founder`: the key was written before a ring that a stranger had founded met that of the members."""
-ReportFact: TypeAlias = Literal[
-    "nobody can know", "one replica", "second owner absent", "cache full", "clocks stood still"
-]
+ReportFact: TypeAlias = Literal["nobody can know", "one replica", "nothing dropped yet"]
 """These excuse nothing, and only say why no report can be expected.
 
 `nobody can know`: a new cluster was founded after the write, when no process and no file of its own was left.
+`nothing dropped yet`: an owner still has the write, and the cluster has not healed.
 """
 Fact: TypeAlias = LossFact | CopyFact | ForgettingFact | RequestFact | ClusterFact | ReportFact
 
@@ -106,12 +107,13 @@ class Excuse(enum.Enum):
     EVICTED = Limit(LIMITS, "when-memory-is-full", ("evicted",), MISS)
     UNKNOWN_WRITE = Limit(LIMITS, "after-an-unknown-outcome", ("version without its value",), MISS)
     VANISHED_WRITE = Limit(LIMITS, "after-an-unknown-outcome", ("unknown outcome",), STALE)
-    LONE_SLEEPER = Limit(LIMITS, "when-most-nodes-die-during-a-pause", ("woke alone", "no copy left"), MISS)
     WRONG_CLOCK = Limit(EXCEPTIONS, "a-clock-that-no-peer-checks", ("w=1 write from a wrong clock",), BOTH)
 
     LATE_HAND_OFF = Limit(EXCEPTIONS, "1-write-survival", ("drain timeout ran out", "no copy left"), MISS)
+    OWNERS_REMOVED = Limit(EXCEPTIONS, "1-write-survival", ("all owners removed", "owner lost", "no copy left"), MISS)
     OWNERS_KILLED = Limit(EXCEPTIONS, "1-write-survival", ("owner lost", "no copy left"), MISS)
     SOLE_OWNER_STOPS = Limit(EXCEPTIONS, "1-write-survival", ("sole owner stopped", "no copy left"), MISS)
+    UNCONFIRMED_WRITE = Limit(EXCEPTIONS, "1-write-survival", ("deletions forgotten", "too few can confirm"), MISS)
     SLOPPY_WRITE = Limit(EXCEPTIONS, "1-write-survival", ("sloppy write",), BOTH)
     RING_CHANGE = Limit(EXCEPTIONS, "4-read-your-writes-and-monotonic-reads", ("ring changes",), BOTH)
     WEAK_QUORUM = Limit(EXCEPTIONS, "4-read-your-writes-and-monotonic-reads", ("weak quorum",), BOTH)
@@ -120,17 +122,16 @@ class Excuse(enum.Enum):
     STALE_BESIDE_OUTDATED_FILE = Limit(
         EXCEPTIONS, "5-no-resurrection", ("file outdated", "another copy lost", "older copy left"), STALE
     )
-    UNREPAIRED_OWNER = Limit(EXCEPTIONS, "5-no-resurrection", ("deletions forgotten", "place kept"), STALE)
-    UNCHECKED_OWNER = Limit(EXCEPTIONS, "5-no-resurrection", ("deletions forgotten", "no witness"), STALE)
-    CUT_OFF_OWNER = Limit(EXCEPTIONS, "5-no-resurrection", ("deletions forgotten", "cut off from a loss"), STALE)
+    REMOVED_SOLE_OWNER = Limit(EXCEPTIONS, "5-no-resurrection", ("deletions forgotten", "sole owner removed"), STALE)
 
     RUNNING_FLUSH = Limit(EXCEPTIONS, "7-complete-flushes", ("flush runs",), MISS)
     WRITE_DURING_FAULT = Limit(EXCEPTIONS, "9-one-order-for-each-key", ("plain write", "fault"), REPEAT)
 
     KILL_AND_RESTART = Limit(
-        EXCEPTIONS, "10-saved-restarts", ("copy in a file", "minority left", "another copy lost"), MISS
+        EXCEPTIONS, "10-saved-restarts", ("copy in a file", "file outdated", "minority left", "another copy lost"), MISS
     )
-    SECOND_OWNER_LOST = Limit(EXCEPTIONS, "10-saved-restarts", ("copy in a file", "second owner lost"), MISS)
+    SECOND_OWNER_LOST = Limit(EXCEPTIONS, "10-saved-restarts", ("file outdated", "second owner lost"), MISS)
+    EMPTIED_SLOT = Limit(EXCEPTIONS, "10-saved-restarts", ("unchecked file", "no copy left"), MISS)
     STOP_WITHOUT_ETCD = Limit(EXCEPTIONS, "10-saved-restarts", ("no owner stayed", "no copy left"), MISS)
     MISSED_STOP = Limit(EXCEPTIONS, "10-saved-restarts", ("stop missed", "no copy left"), MISS)
     STALE_AFTER_MISSED_STOP = Limit(
@@ -150,9 +151,7 @@ UNREPORTED: Final[dict[tuple[Fact, ...], tuple[Anomaly, ...]]] = {
     ("founder",): BOTH,
     ("nobody can know",): BOTH,
     ("one replica",): STALE,
-    ("place kept", "second owner absent"): STALE,
-    ("place kept", "cache full"): STALE,
-    ("place kept", "clocks stood still"): STALE,
+    ("too few can confirm", "nothing dropped yet"): MISS,
 }
 """The facts after which the wrong answer to a strict read needs no report."""
 

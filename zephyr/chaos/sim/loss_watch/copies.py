@@ -2,21 +2,25 @@
 
     the copy of a node that                        has the cause
     is hit by a fault (`loss_watch.lives`)         that fault
-    has saved it, until it is in memory again      copy in a file; minority left, if too few owners can confirm it
+    has saved it, until it is in sync again        copy in a file, which excuses nothing by itself
+    has saved it, and its slot is emptied          the same, and unchecked file (`loss_watch.standing`)
     has saved it in a file that does not count     the same, and file outdated
     ceases to own the key, and has handed it on    is not missing
     drops it as an owner, or does not hand it on   none, so that no wrong answer is excused
 
 A write *lapses* when no owner has it in memory. The causes of that moment decide whether reads may be wrong from then
-on. They end when the cluster has healed, and most owners have the write again.
+on. They end when the cluster has healed, and most owners have the write again. An older value is excused only if
+an owner that may decide the slot alone had it at that moment.
+
+A write can also miss without a lapse: when an owner that lacks it has forgotten newer versions, and a holder is lost.
 """
 
-from collections import Counter
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Final, TypeAlias, get_args
 
 from zephyr.chaos.checks.excuses import Fact, LossFact, facts_of_copies
+from zephyr.chaos.sim.loss_watch.standing import Standing, Standings, is_emptied, is_loading
 from zephyr.node import Node
 from zephyr.protocol.model import NodeId, Version
 from zephyr.ring.slots import key_slot
@@ -27,14 +31,11 @@ Cause: TypeAlias = frozenset[Fact]
 
 NO_CAUSE: Final[Cause] = frozenset()
 LOST: Final[Cause] = frozenset({"owner lost"})
-OUTDATED: Final[Cause] = frozenset({"copy in a file", "minority left", "file outdated"})
-"""A file whose node has lost its place, or had stopped before the rest."""
+IN_A_FILE: Final[Cause] = frozenset({"copy in a file"})
+UNCHECKED: Final[Cause] = IN_A_FILE | {"unchecked file"}
+OUTDATED: Final[Cause] = IN_A_FILE | {"minority left", "file outdated"}
+"""A file whose node has lost its place, or was still fetching the slot."""
 _FAULTS: Final[Cause] = frozenset(get_args(LossFact))
-
-
-def has_unchecked(node: Node) -> bool:
-    """Return whether a node holds values of its file that it has neither stored nor dropped."""
-    return node.restore.pages_left > 0
 
 
 @dataclass
@@ -60,17 +61,23 @@ class Copies:
         self.lapses: set[frozenset[Cause]] = set()
         """For each time that the write has lapsed, the causes of its missing copies."""
         self.older: set[bytes] = set()
-        """The older values that other nodes had when a fault made it lapse."""
+        """The older values that the deciders of its slot had when a fault made it lapse."""
+        self.out_of_ring: set[bytes] = set()
+        """The older values that removed nodes had during a mass deletion, before reads came from them again."""
         self._owners: Collection[NodeId] = ()
         self._holders: set[NodeId] = set()
         """The nodes that have the write, in memory or in a file, whether their copies count or not."""
         self._latecomers: set[NodeId] = set()
         """Those that have got it after its acknowledgement."""
-        self._saved: dict[NodeId, str] = {}
-        """Those that have exited with it, and have not had it in memory since -> the stop in which they saved."""
+        self._saved: set[NodeId] = set()
+        """Those that have exited with it, and have not had it in sync since."""
+        self._passed_over: dict[NodeId, Node] = {}
+        """The owners that had a process at its acknowledgement, have yet to get it, and have not been lost since."""
+        self._forgetful: set[NodeId] = set()
+        """The owners that have lacked it during a mass deletion, and ever since."""
         self._causes: dict[NodeId, Cause] = {}
         """Why the copy of a node has gone, or does not count."""
-        self._has_new_loss = False
+        self._is_seen = self._has_new_loss = False
 
     @property
     def holders(self) -> set[NodeId]:
@@ -85,48 +92,81 @@ class Copies:
     @property
     def is_weak(self) -> bool:
         """Whether such a loss has left the write with a minority of its owners."""
-        return self.has_lost_owner and "minority left" in self._count()
+        return self.has_lost_owner and self._is_with_minority
+
+    @property
+    def _is_with_minority(self) -> bool:
+        return "minority left" in facts_of_copies(len(self.holders.intersection(self._owners)), len(self._owners))
 
     # --- what happens to nodes --------------------------------------------------------------------------
 
-    def see(self, nodes: Mapping[NodeId, Node]) -> None:
-        """Note which of these nodes have got the write, or have it in memory again."""
-        is_late = bool(self._holders)
+    def see(self, nodes: Mapping[NodeId, Node], standings: Standings) -> None:
+        """Note which of these nodes have got the write. A later copy, or one from a file, counts once in sync."""
+        is_late = self._is_seen
         for node_id, node in nodes.items():
-            if node_id in self._saved and not node.swim.is_leaving and self._is_in_memory(node_id, node):
-                del self._saved[node_id]
-                self._causes.pop(node_id, None)
-            if node_id not in self._holders and self._is_stored(node):
+            is_back = node_id in self._saved and not node.swim.is_leaving and self._is_in_memory(node_id, node)
+            is_new = node_id not in self._holders and self._is_stored(node)
+            if (is_back or is_new) and (not is_late or standings.standing(node_id, self.slot) == Standing.IN_SYNC):
+                self._is_seen = True
                 self._holders.add(node_id)
-                self._latecomers.update([node_id] * is_late)
+                self._latecomers.update([node_id] * (is_new and is_late))
+                self._saved.discard(node_id)
                 self._causes.pop(node_id, None)
+                self._forget_lack(node_id)
+            elif not is_late and node.rebalancing.owns(self.slot):
+                self._passed_over[node_id] = node
+
+    def note_mass_deletion(self, members: Mapping[NodeId, Node], removed: Mapping[NodeId, Node]) -> None:
+        """Take note of the processes that lack the write after a mass deletion. `removed` have once lost a place."""
+        not_back = {
+            node_id: node for node_id, node in removed.items() if node_id not in self._owners or node_id not in members
+        }
+        self.out_of_ring.update(self.older_values(not_back).values())
+        for node_id, node in members.items() if self.value is not None else ():
+            if node_id not in self._holders and node.rebalancing.owns(self.slot) and not self._is_stored(node):
+                self._forgetful.add(node_id)
 
     def lose(self, node_id: NodeId, cause: Cause) -> None:
         """Take note of a node whose copy no longer counts. The first cause stays, and only a file can get more."""
+        self._forget_lack(node_id)
         if node_id in self.holders or (node_id in self._saved and self._causes[node_id]):
             self._causes[node_id], self._has_new_loss = self._causes.get(node_id, NO_CAUSE) | cause, True
 
-    def end(self, node_id: NodeId, stop: str | None, *, is_fetching: bool = False) -> None:
-        """Take note of a process that has ended. `stop` is None without a new file, and empty if no record shows it.
+    def _forget_lack(self, node_id: NodeId) -> None:
+        self._passed_over.pop(node_id, None)
+        self._forgetful.discard(node_id)
 
-        A node that still fetches the slot must save only what it has acknowledged, or had saved before.
-        """
-        if stop is not None and node_id in self._holders and not (is_fetching and node_id in self._latecomers):
-            self._saved[node_id] = stop
+    def end(self, node_id: NodeId, *, has_saved: bool, is_fetching: bool = False) -> None:
+        """Take note of a process that has ended. Nobody trusts what it has saved of a slot that it was fetching."""
+        if has_saved and node_id in self._holders:
+            self._saved.add(node_id)
+            if is_fetching:
+                self.lose(node_id, OUTDATED)
         elif node_id not in self._saved:
             self._holders.discard(node_id)
 
-    def follow(self, nodes: Mapping[NodeId, Node], owners: Collection[NodeId], in_sync: Collection[NodeId]) -> None:
+    def follow(
+        self,
+        nodes: Mapping[NodeId, Node],
+        owners: Collection[NodeId],
+        in_sync: Collection[NodeId],
+        standings: Standings,
+    ) -> None:
         """Look for copies that have gone, and for a lapse. `nodes` are all processes that run or are paused."""
         former, self._owners = self._owners, owners
         self._hand_on([item for item in former if item not in owners], nodes)
         for node_id in [item for item in self._holders if item in nodes]:
             if self._has_dropped(nodes[node_id]):
-                self._note_drop(node_id)
+                self._note_drop(node_id, standings)
             elif node_id in in_sync and node_id in owners and self._is_stored(nodes[node_id]):
                 self._causes.pop(node_id, None)
-        if (left := self.holders.intersection(owners)).issubset(self._saved):
-            self._note_lapse(left, nodes)
+        left = self.holders.intersection(owners)
+        if left and self._is_unconfirmed(standings):
+            self.facts |= {"deletions forgotten", "too few can confirm"}
+        if left.issubset(self._saved):
+            self._note_lapse(left, standings)
+        if not left and self._has_new_loss:
+            self._note_older_values(nodes, standings)
         self._has_new_loss = False
 
     def heal(self, nodes: Mapping[NodeId, Node]) -> None:
@@ -137,7 +177,7 @@ class Copies:
             is_safe = 2 * len(self.holders.intersection(self._owners).difference(self._saved)) > len(self._owners)
         if is_safe:
             self._holders = set(self._owners) if self.value is None else self.holders.difference(self._saved)
-            for known in (self._causes, self._saved, self.facts, self.lapses, self.older):
+            for known in (self._causes, self._saved, self.facts, self.lapses, self.older, self.out_of_ring):
                 known.clear()
 
     # --- stores -----------------------------------------------------------------------------------------
@@ -158,12 +198,12 @@ class Copies:
 
     def _is_in_memory(self, node_id: NodeId, node: Node) -> bool:
         """A tombstone becomes a ghost and then nothing, so a file that counts need not give a deletion back."""
-        is_given_back = self.value is None and node_id not in self._causes and not has_unchecked(node)
+        is_given_back = self.value is None and node_id not in self._causes and not is_loading(node)
         return is_given_back or self._is_stored(node)
 
     def _has_dropped(self, node: Node) -> bool:
-        """One that has not checked its file, or has left, keeps what it had. So does each holder of a deletion."""
-        return not (self.value is None or node.swim.is_leaving or has_unchecked(node) or self._is_stored(node))
+        """One that has not loaded its file, or has left, keeps what it had. So does each holder of a deletion."""
+        return not (self.value is None or node.swim.is_leaving or is_loading(node) or self._is_stored(node))
 
     # --- causes -----------------------------------------------------------------------------------------
 
@@ -178,35 +218,52 @@ class Copies:
         for node_id in givers:
             if is_handed_on:
                 self._holders.remove(node_id)
-                self._saved.pop(node_id, None)
+                self._saved.discard(node_id)
             else:
                 self._causes[node_id] = NO_CAUSE
 
-    def _note_drop(self, node_id: NodeId) -> None:
+    def _note_drop(self, node_id: NodeId, standings: Standings) -> None:
         if node_id in self._saved:
-            self._causes.setdefault(node_id, self._cause_of_files())
+            self._causes.setdefault(node_id, self._cause_of_files(standings))
         elif node_id in self._owners:
             self._causes.setdefault(node_id, NO_CAUSE)
         self._holders.remove(node_id)
-        self._saved.pop(node_id, None)
+        self._saved.discard(node_id)
 
-    def _cause_of_files(self) -> Cause:
-        return frozenset({"copy in a file", *self._count()})
+    def _cause_of_files(self, standings: Standings) -> Cause:
+        of_owners = [standings.standing(item, self.slot) for item in self._owners]
+        has_no_decider = is_emptied(of_owners, standings.confirmations(len(of_owners)))
+        return UNCHECKED if has_no_decider and Standing.SAVED in of_owners else IN_A_FILE
 
-    def _count(self) -> set[Fact]:
-        """Count the copies that are left. Files count together only if they are of one stop, and confirm each other."""
-        left = self.holders.intersection(self._owners)
-        stops = Counter(self._saved[holder] for holder in left if holder in self._saved)
-        return facts_of_copies(len(left) - stops.total() + max(stops.values(), default=0), len(self._owners))
+    def _is_unconfirmed(self, standings: Standings) -> bool:
+        """Return whether losses have left too few holders, beside a trusted owner that can confirm no value."""
+        causes = self._causes.values()
+        if not (self._forgetful and causes and IN_A_FILE not in causes and all(causes) and self._is_with_minority):
+            return False
+        return any(
+            standings.standing(item, self.slot) != Standing.NONE
+            and not self.older_values({item: standings.last_node(item)})
+            for item in self._forgetful.intersection(self._owners)
+        )
 
-    def _note_lapse(self, files: set[NodeId], nodes: Mapping[NodeId, Node]) -> None:
-        causes = self._causes | dict.fromkeys(files, self._cause_of_files())
+    def _note_lapse(self, files: set[NodeId], standings: Standings) -> None:
+        causes = self._causes | (dict.fromkeys(files, self._cause_of_files(standings)) if files else {})
         faulted = {node_id for node_id, cause in causes.items() if cause & _FAULTS}
         for node_id in causes:
             causes[node_id] |= {"no copy left", "another copy lost"} if faulted - {node_id} else {"no copy left"}
         if causes:
             self.lapses.add(frozenset(causes.values()))
-        if self._has_new_loss:
-            self.older.update(self.older_values(nodes).values())
-            if any(node.hints.pending for node in nodes.values()):
-                self.older.update(self.hinted)
+
+    def _note_older_values(self, nodes: Mapping[NodeId, Node], standings: Standings) -> None:
+        """An owner that was catching up at the write may yet pass its check, with pages from before the write."""
+        if len(self._causes.keys() - self._latecomers) > standings.lost_holders_max:
+            return
+        deciders = {item: standings.last_node(item) for item in standings.deciders(self.slot)}
+        catching_up = {
+            item: node for item, node in self._passed_over.items() if nodes.get(item) is node and item not in deciders
+        }
+        self.older.update(self.older_values(deciders | catching_up).values())
+        if catching_up and self.earlier and (previous := self.earlier[max(self.earlier)]) is not None:
+            self.older.add(previous)
+        if (deciders or catching_up) and any(node.hints.pending for node in nodes.values()):
+            self.older.update(self.hinted)

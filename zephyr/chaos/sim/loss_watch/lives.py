@@ -2,13 +2,13 @@
 
 a node                                                        cause
 is killed, or is removed while it is paused or cut off        owner lost
-stays away for longer than the restart grace                  owner lost
+stays away for longer than the restart grace, unless it is    owner lost
+of a full stop, and one of its slots has too few owners back
 has no state folder, and stops while it cannot reach etcd,    owner lost
 or any node that stays
 runs out of time while others could take its data             owner lost, drain timeout ran out
 has saved, and a member that missed that changes the ring     stop missed
 has saved while etcd was down, and is removed                 no owner stayed, for the keys of which that is true
-wakes without half of the ring, which then loses a member     woke alone
 is a sole owner, and stops during another change of the ring  sole owner stopped
 has saved, and loses its place in any other way               file outdated, which excuses nothing by itself
 exits without a handoff or loses its place in any other way   none
@@ -20,6 +20,7 @@ from typing import Final
 
 from zephyr.chaos.checks.excuses import has_timed_out
 from zephyr.chaos.sim.loss_watch.copies import LOST, NO_CAUSE, OUTDATED, Cause
+from zephyr.chaos.sim.loss_watch.standing import Standing, is_loading
 from zephyr.chaos.sim.simulator import SimulatedNode, Simulation
 from zephyr.protocol.model import NodeId
 from zephyr.ring.record import RingRecord
@@ -29,32 +30,25 @@ REMOVAL_S: Final = 1.0
 TIMED_OUT: Final[Cause] = LOST | {"drain timeout ran out"}
 STOP_MISSED: Final[Cause] = frozenset({"stop missed"})
 NO_OWNER_STAYED: Final[Cause] = frozenset({"no owner stayed"})
-WOKE_ALONE: Final[Cause] = frozenset({"woke alone"})
 SOLE_OWNER_STOPPED: Final[Cause] = frozenset({"sole owner stopped"})
 
 
-class Pause:
-    """The last pause of a process."""
-
-    def __init__(self, began_s: float, *, stops_clocks: bool, is_like_a_cut: bool) -> None:
-        self.began_s = began_s
-        self.ended_s = inf
-        self.stops_clocks = stops_clocks
-        self.is_like_a_cut = is_like_a_cut
-        """Whether half of the ring was already silent."""
-        self.removed: set[NodeId] = set()
-        """The other members that were removed since it began, while they did not run."""
-
-
 class Life:
-    """One process, its last pause, and what has gone on between its signal and its exit."""
+    """One process, the file that it has started with, and what has gone on between its signal and its exit."""
 
-    def __init__(self, simulation: Simulation, process: SimulatedNode) -> None:
+    def __init__(self, simulation: Simulation, process: SimulatedNode, previous: Life | None) -> None:
         self.process = process
         self.is_over = False
-        self.pause: Pause | None = None
-        self.has_woken_alone = False
-        """Whether it has not had half of the ring within reach since a long pause."""
+        self.was_suspended = False
+        """Whether its clocks stood still in its last pause."""
+        self.was_removed = False
+        """Whether it has ever lost its place without a handoff."""
+        self.is_file_spoiled = False
+        self._saver = (
+            previous if previous is not None and process.loaded_file and not previous.is_file_spoiled else None
+        )
+        """The process that has left the file with which this one has started."""
+        self._has_caught_up = self._has_new_file = False
         self._simulation = simulation
         self._id = process.host
         self._unresponsive_s = -inf
@@ -102,28 +96,15 @@ class Life:
         """See what goes on. `record` is the newest."""
         if self.is_unresponsive:
             self._unresponsive_s = self._simulation.now_s
+        process = self.process
         if self.is_paused:
-            self._note_pause()
-        elif self.pause is not None and (self.pause.ended_s == inf or self.has_woken_alone):
-            self._note_waking(self.pause)
-        if min(self.process.signalled_s, self.process.exited_s) < inf:
+            self.was_suspended = process.suspension is not None
+        if process.stopped:
+            self._has_new_file = self.has_saved and self._simulation.files[self._id] is not process.loaded_file
+        elif not self._has_caught_up and process.node.record is not None:
+            self._has_caught_up = process.node.rebalancing.is_done and not is_loading(process.node)
+        if min(process.signalled_s, process.exited_s) < inf:
             self._note_stopping(record)
-
-    def _note_pause(self) -> None:
-        if self.pause is None or self.pause.ended_s < inf:
-            record = self.process.node.record
-            members = () if record is None else {*record.ids, *record.holder_ids}
-            silent = len(members) - len(self._reached(set(members) - {self._id})) - 1
-            stops_clocks, is_like_a_cut = self.process.suspension is not None, 2 * silent >= len(members)
-            self.pause = Pause(self._simulation.now_s, stops_clocks=stops_clocks, is_like_a_cut=is_like_a_cut)
-
-    def _note_waking(self, pause: Pause) -> None:
-        settings, record = self._simulation.settings, self.process.node.record
-        pause.ended_s = min(pause.ended_s, self._simulation.now_s)
-        is_noticed = pause.ended_s - pause.began_s > settings.lease_ttl / 2 and not pause.stops_clocks
-        voters = () if record is None or self.process.stopped else record.voters
-        is_alone = 2 * len(self._reached(voters)) < len(voters)
-        self.has_woken_alone = is_alone and (self.has_woken_alone or (is_noticed and bool(settings.state_dir)))
 
     def _note_stopping(self, record: RingRecord | None) -> None:
         simulation, has_etcd, staying = self._simulation, bool(self._simulation.settings.etcd), self._staying()
@@ -145,6 +126,37 @@ class Life:
         simulation = self._simulation
         return [host for host, it in simulation.nodes.items() if simulation.is_running(host) and it.signalled_s == inf]
 
+    # --- standing: `record` is the newest -----------------------------------------------------------------
+
+    def standing(self, slot: int, record: RingRecord | None) -> Standing:
+        """Return how far its copy of a slot can be trusted, or that in its file."""
+        is_gone = self.process.stopped and (self.is_file_spoiled or self._id not in self._simulation.files)
+        return Standing.NONE if is_gone or record is None else self._standing(slot, record)
+
+    def _standing(self, slot: int, record: RingRecord) -> Standing:
+        loaded = Standing.NONE if self._saver is None else self._saver._standing(slot, record)  # noqa: SLF001
+        if self.process.stopped and not self._has_new_file:
+            return loaded
+        standing = loaded
+        if self._has_caught_up or loaded == Standing.NONE:
+            standing = Standing.IN_SYNC if self._has_place(record) and self.has_in_sync(slot) else Standing.NONE
+        own = self.process.node.record
+        is_of_full_stop = bool(self.stop) and own is not None and own.full_stop is not None
+        return min(standing, Standing.SAVED) if self.process.stopped and not is_of_full_stop else standing
+
+    def has_in_sync(self, slot: int) -> bool:
+        """Return whether it owns a slot by its own record, and has nothing of it to load or fetch."""
+        node = self.process.node
+        return node.rebalancing.owns(slot) and node.rebalancing.is_in_sync(slot) and not is_loading(node)
+
+    def _has_place(self, record: RingRecord) -> bool:
+        """Return whether it still has the place that it knows of."""
+        own = self.process.node.record
+        if own is None or own.created_unix_ms != record.created_unix_ms:
+            return False
+        known, place = own.owner_place(self._id), record.owner_place(self._id)
+        return known is not None and place is not None and known.since == place.since
+
     # --- causes: None if its copies still count, or were handed off --------------------------------------
 
     def cause_at_end(self) -> Cause | None:
@@ -159,14 +171,17 @@ class Life:
             return TIMED_OUT if is_handing_off or self._staying() or not self.has_saved else self._cause_of_stop()
         return None if self.has_saved else self._cause_of_stop()
 
-    def cause_at_removal(self) -> Cause | None:
-        """Return the cause for a node that has lost its place before its slots were copied."""
+    def cause_at_removal(self, *, is_awaited: bool) -> Cause | None:
+        """Return the cause for a node that has lost its place before its slots were copied.
+
+        `is_awaited`: no timer may remove it.
+        """
         process, settings = self.process, self._simulation.settings
         if not process.stopped and self._simulation.now_s < self._unresponsive_s + REMOVAL_S:
             return LOST
         if self.has_saved:
             is_late = self._simulation.now_s > process.signalled_s + settings.restart_grace
-            return LOST if is_late else self._cause_of_stop()
+            return LOST if is_late and not is_awaited else self._cause_of_stop()
         if not process.stopped and process.node.swim.is_leaving:
             if self._staying() and self._has_timed_out:
                 return TIMED_OUT
@@ -182,7 +197,7 @@ class Life:
         """Return whether etcd and another node have missed its saved stop, and that node has no reason to wait."""
         has_missed = self.has_saved and self._is_cut_from_etcd and other.process.address not in (self._awake or ())
         hears_half = 2 * sum(map(self._simulation.is_running, members)) >= len(members)
-        return has_missed and (hears_half or (other.pause is not None and other.pause.stops_clocks))
+        return has_missed and (hears_half or other.was_suspended)
 
     def _cause_of_stop(self) -> Cause:
         """Return the cause for a node that has not handed its data off, although it had the time."""

@@ -6,19 +6,23 @@ for each wrong answer, and at last has the `reports` judged.
 
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
+from math import inf
+from typing import Final
 
 from zephyr.chaos.checks.excuses import Anomaly, Excuse, Fact, excuse_for, needs_report
-from zephyr.chaos.sim.loss_watch.copies import LOST, NO_CAUSE, OUTDATED, Cause, Copies, has_unchecked
-from zephyr.chaos.sim.loss_watch.lives import NO_OWNER_STAYED, STOP_MISSED, WOKE_ALONE, Life
-from zephyr.chaos.sim.loss_watch.old_values import OldValues
+from zephyr.chaos.sim.loss_watch.copies import LOST, NO_CAUSE, Cause, Copies
+from zephyr.chaos.sim.loss_watch.lives import NO_OWNER_STAYED, STOP_MISSED, Life
 from zephyr.chaos.sim.loss_watch.reports import Reports
 from zephyr.chaos.sim.loss_watch.rival_rings import RivalRings
+from zephyr.chaos.sim.loss_watch.standing import Standing, is_loading
 from zephyr.chaos.sim.simulator import Simulation
 from zephyr.node import Node
 from zephyr.protocol.model import NodeId
 from zephyr.ring.record import Place, RingRecord
 from zephyr.ring.ring import Ring, RingMember, build_ring
 from zephyr.ring.slots import key_slot
+
+FULL_REPLICAS: Final = 3
 
 
 def _ring_of(places: Iterable[Place], record: RingRecord) -> Ring:
@@ -45,11 +49,8 @@ class LossWatch:
         self._out: dict[NodeId, RingRecord] = {}
         """Each node that is out of the ring -> the last record that it had in use before."""
         self._lives: dict[NodeId, Life] = {}
-        self._old_values: dict[bytes, OldValues] = {}
         self._unhealed: dict[NodeId, tuple[Ring, ...]] = {}
         """Each node that was killed, or removed while unresponsive, since the cluster last healed -> its rings."""
-        self._at_risk: set[int] = set()
-        """The slots that have ever lost two owners in that way."""
         self._is_healed = self._is_reading = False
         self._has_news = False
         """Whether something has happened that the copies have yet to follow."""
@@ -62,24 +63,27 @@ class LossWatch:
             copies.earlier = last.earlier | {last.version: last.value}
         copies.cluster = 0 if self.record is None else self.record.created_unix_ms
         self.copies[copies.key] = copies
-        self._old_values.pop(copies.key, None)
 
     def note_lost_file(self, node_id: NodeId) -> None:
-        """Take note of a node whose file the scenario has spoiled, or keeps away for too long."""
+        """Take note of a node whose file the scenario has spoiled, or that it evicts or keeps away for too long."""
         self.look()
+        if (life := self._lives.get(node_id)) is not None and life.is_over:
+            life.is_file_spoiled = True
         self.rivals.note_spoiled_file(node_id)
         self._lose(node_id, LOST)
         self.follow()
 
     @contextmanager
     def forgetting(self) -> Iterator[None]:
-        """Enclose a mass deletion, and note the older values that nodes have had all the while."""
-        before = {key: copies.older_values(self._nodes()) for key, copies in self.copies.items()}
+        """Enclose a mass deletion, and note which nodes have lacked a write all the while."""
         yield
-        for key, copies in self.copies.items():
-            for node_id, value in copies.older_values(self._nodes()).items() & before[key].items():
-                old = self._old_values.setdefault(key, OldValues())
-                (old.removed if self._is_out(node_id) else old.kept)[node_id] = value
+        self.follow()
+        nodes = self._nodes()
+        members = {node_id: node for node_id, node in nodes.items() if not self._is_out(node_id)}
+        removed = {node_id: node for node_id, node in nodes.items() if self._lives[node_id].was_removed}
+        for copies in self.copies.values():
+            copies.note_mass_deletion(members, removed)
+        self._has_news = True
 
     @contextmanager
     def reading(self) -> Iterator[None]:
@@ -94,20 +98,26 @@ class LossWatch:
 
     def excuse_miss(self, key: bytes, *more: Fact) -> set[Excuse]:
         """Return the rows by which a key may be gone. `more` are the scenario's own facts."""
-        return self._excuse("miss", self.copies[key], set(more))
+        copies, facts = self.copies[key], set(more)
+        if copies.holders and not self._is_healed:
+            facts.add("nothing dropped yet")
+        return self._excuse("miss", copies, facts | copies.facts)
 
     def excuse_stale(self, key: bytes, value: bytes) -> set[Excuse]:
         """Return the rows by which a key may have this older value."""
-        copies, facts = self.copies[key], set(self._old_values.get(key, OldValues()).returned.get(value, ()))
+        copies, facts = self.copies[key], set(self.copies[key].facts)
         if value in copies.older:
             facts.add("older copy left")
         if self._simulation.settings.replicas == 1:
             facts.add("one replica")
+            if value in copies.out_of_ring:
+                facts |= {"deletions forgotten", "sole owner removed"}
+        if self._has_full_protection:
+            facts.discard("founder")
         return self._excuse("stale", copies, facts)
 
     def _excuse(self, anomaly: Anomaly, copies: Copies, facts: set[Fact]) -> set[Excuse]:
         """A row may excuse the whole answer. Otherwise, each copy that was missing in some lapse needs one."""
-        facts |= copies.facts
         found: list[set[Excuse]] = []
         for causes in ([NO_CAUSE], *copies.lapses):
             rows = [row for cause in causes if (row := excuse_for(anomaly, facts | cause))]
@@ -147,8 +157,7 @@ class LossWatch:
                     self._note_end(node_id, life)
         for node_id, process in simulation.nodes.items():
             if node_id not in self._lives or self._lives[node_id].process is not process:
-                self._lives[node_id] = Life(simulation, process)
-        self._follow_old_values()
+                self._lives[node_id] = Life(simulation, process, self._lives.get(node_id))
         if self._has_news or not self._is_healed:
             self._follow_copies()
 
@@ -157,7 +166,7 @@ class LossWatch:
         lives = self._lives.items()
         nodes = {node_id: it.process.node for node_id, it in lives if not it.is_over and not self._is_out(node_id)}
         for copies in self.copies.values():
-            copies.see(nodes)
+            copies.see(nodes, self)
 
     def _is_out(self, node_id: NodeId) -> bool:
         return node_id in self._out and self.record is not None and self.record.owner_place(node_id) is None
@@ -171,13 +180,11 @@ class LossWatch:
         self._has_news = False
         self._see_copies()
         for key, copies in self.copies.items():
-            copies.follow(nodes, self.owners(key), in_sync)
+            copies.follow(nodes, self.owners(key), in_sync, self)
         if self._is_healed and not self._is_reading:
             self._unhealed.clear()
             for copies in self.copies.values():
                 copies.heal(nodes)
-            for key, old in self._old_values.items():
-                old.keep_only(self.copies[key].older_values(nodes))
 
     def _in_sync(self) -> set[NodeId]:
         """Return the nodes that run in the newest ring, if that is settled, and have neither to fetch nor to drop."""
@@ -189,22 +196,60 @@ class LossWatch:
             for host, node in self._nodes().items()
             if self._simulation.is_running(host)
             and (node.record is not None and node.record.version == record.version)
-            and not (node.rebalancing.is_copying or has_unchecked(node))
+            and not (node.rebalancing.is_copying or is_loading(node))
         }
+
+    # --- what the copies ask (`Standings`) --------------------------------------------------------------
+
+    @property
+    def _has_full_protection(self) -> bool:
+        """Whether the manual allows an old value only after the loss of a bare majority that had the write."""
+        settings = self._simulation.settings
+        return bool(settings.etcd) and settings.replicas >= FULL_REPLICAS
+
+    @property
+    def lost_holders_max(self) -> float:
+        """The most owners that may have acknowledged a write which an older value replaces after their loss."""
+        return self._simulation.settings.replicas // 2 + 1 if self._has_full_protection else inf
+
+    def standing(self, node_id: NodeId, slot: int) -> Standing:
+        """Return that of a node's copy of a slot."""
+        life = self._lives.get(node_id)
+        return Standing.NONE if life is None else life.standing(slot, self.record)
+
+    def last_node(self, node_id: NodeId) -> Node:
+        """Return the core of a node's last process, which may have ended."""
+        return self._lives[node_id].process.node
+
+    def deciders(self, slot: int) -> list[NodeId]:
+        """Return the nodes that may decide a slot alone if its other owners are lost.
+
+        With one replica, a removed node keeps its values. Without etcd, it may never learn of its removal.
+        """
+        settings, nodes = self._simulation.settings, self._nodes()
+        return [
+            node_id
+            for node_id, life in self._lives.items()
+            if life.standing(slot, self.record) == Standing.IN_SYNC
+            or (node_id in nodes and (settings.replicas == 1 or (not settings.etcd and life.has_in_sync(slot))))
+        ]
+
+    def confirmations(self, owner_count: int) -> int:
+        """Return N-W+1, which is how many owners must confirm a value."""
+        settings = self._simulation.settings
+        return owner_count - settings.quorum(settings.write_quorum, owner_count) + 1
 
     # --- processes --------------------------------------------------------------------------------------
 
     def _note_end(self, node_id: NodeId, life: Life) -> None:
         self._see_copies()
-        life.is_over, life.has_woken_alone, self._has_news = True, False, True
+        life.is_over = self._has_news = True
         if (cause := life.cause_at_end()) is not None:
             self._lose(node_id, cause, is_fatal=life.was_killed)
         rebalancing = life.process.node.rebalancing
         for copies in self.copies.values():
-            is_fetching = rebalancing.owns(copies.slot) and not rebalancing.is_whole(copies.slot)
-            copies.end(node_id, life.stop if life.has_saved else None, is_fetching=is_fetching)
-        for old in self._old_values.values():
-            old.note_end(node_id)
+            is_fetching = rebalancing.owns(copies.slot) and life.standing(copies.slot, self.record) == Standing.NONE
+            copies.end(node_id, has_saved=life.has_saved, is_fetching=is_fetching)
 
     def _lose(self, node_id: NodeId, cause: Cause, *, without_owner: Cause = NO_CAUSE, is_fatal: bool = False) -> None:
         """Take note of a node whose copies no longer count. The keys whose owners are all down get a further cause."""
@@ -218,7 +263,6 @@ class LossWatch:
             for copies in self.copies.values():
                 if self._has_lost_two_owners(copies.slot):
                     copies.facts.add("second owner lost")
-                    self._at_risk.add(copies.slot)
 
     def _has_lost_two_owners(self, slot: int) -> bool:
         lost = self._unhealed.items()
@@ -227,6 +271,13 @@ class LossWatch:
     def _nodes(self) -> dict[NodeId, Node]:
         """Return the nodes that run or are paused."""
         return {host: item.node for host, item in self._simulation.nodes.items() if not item.stopped}
+
+    def _staying(self) -> set[NodeId]:
+        """Return those of them that have had no signal, and are not leaving."""
+        processes = self._simulation.nodes
+        return {
+            host for host, it in self._nodes().items() if processes[host].signalled_s == inf and not it.swim.is_leaving
+        }
 
     # --- the ring ---------------------------------------------------------------------------------------
 
@@ -244,24 +295,18 @@ class LossWatch:
         self._rings = (*former, ring) if record.step == "copy" else (ring, *former)
         for node_id, known in list(self._out.items()):
             if record.owner_place(node_id) not in (None, known.owner_place(node_id)):
-                self._note_return(node_id, record)
+                del self._out[node_id]
         for node_id in self._unhealed:
             if not self._simulation.is_running(node_id):  # It may get further slots before anybody knows.
                 self.reports.allow(node_id, self._rings)
 
     def _note_change(self, last: RingRecord, record: RingRecord) -> None:
-        nodes, author = self._nodes(), self._lives.get(record.by)
-        may_be_outvoted = min(last.config.replicas, len(last.voters)) > 2
+        author = self._lives.get(record.by)
         has_changed = (record.step, record.holder_ids) != (last.step, last.holder_ids)
         for node_id, life in self._lives.items():
-            if life.has_woken_alone and may_be_outvoted and not set(last.voters).issubset(record.voters):
-                self._lose(node_id, WOKE_ALONE)
-            if node_id in last.holder_ids:
-                is_away = node_id not in nodes or has_unchecked(nodes[node_id])
-                if is_away and record.full_stop is not None and last.full_stop is None:
-                    self._lose(node_id, OUTDATED)
-                if has_changed and author is not None and life.was_missed_by(author, last.voters):
-                    self._lose(node_id, STOP_MISSED)
+            is_holder = node_id in last.holder_ids
+            if is_holder and has_changed and author is not None and life.was_missed_by(author, last.voters):
+                self._lose(node_id, STOP_MISSED)
             if last.owner_place(node_id) not in (None, record.owner_place(node_id)):
                 self._note_removal(node_id, life, last, record)
 
@@ -272,44 +317,30 @@ class LossWatch:
         if record.created_unix_ms != last.created_unix_ms:
             self.reports.allow(node_id, self._rings)  # Nobody has removed it: its ring was replaced.
         elif life.is_unresponsive:
+            life.was_removed = True
             self._lose(node_id, LOST, is_fatal=True)
-        elif node_id in last.holder_ids and (cause := life.cause_at_removal()) is not None:
-            self._lose(node_id, cause, without_owner=NO_OWNER_STAYED if life.has_saved_without_etcd else NO_CAUSE)
+        elif node_id in last.holder_ids:
+            cause = life.cause_at_removal(is_awaited=self._is_awaited(node_id, last))
+            if cause is not None:
+                life.was_removed = True
+                self._lose(node_id, cause, without_owner=NO_OWNER_STAYED if life.has_saved_without_etcd else NO_CAUSE)
         if node_id in record.holders.lost:
             self.reports.allow(node_id, self._rings)
-        for old in self._old_values.values():
-            old.note_removal(node_id)
-        for other in self._lives.values() if not self._simulation.is_running(node_id) else ():
-            if other is not life and other.pause is not None:
-                other.pause.removed.add(node_id)
+        if last.config.replicas > 1:
+            for key, copies in self.copies.items():
+                if node_id in (owners := self.owners(key)) and all(self._may_return(item, record) for item in owners):
+                    copies.facts.add("all owners removed")
 
-    # --- older values -----------------------------------------------------------------------------------
+    def _may_return(self, node_id: NodeId, record: RingRecord) -> bool:
+        """Return whether a node has no place, but still has its file, or a process that is not about to exit."""
+        has_data = node_id in self._staying() or node_id in self._simulation.files
+        return has_data and record.owner_place(node_id) is None
 
-    def _note_return(self, node_id: NodeId, record: RingRecord) -> None:
-        """Decide which older values of a node that was removed have no witness against them."""
-        known, pause = self._out.pop(node_id), self._lives[node_id].pause
-        stayed = {place.id for place in record.places if place.since <= known.number}
-        before, ring = _ring_of(known.holders.places, known), _ring_of(record.places, record)
-        for key, old in self._old_values.items():
-            if node_id in old.removed:
-                slot = key_slot(key)
-                old.note_return(
-                    node_id,
-                    has_witness=bool(stayed.intersection(before.owners(slot), ring.owners(slot))),
-                    is_cut_off_from_loss=pause is not None and pause.is_like_a_cut and slot in self._at_risk,
-                )
-
-    def _follow_old_values(self) -> None:
-        simulation = self._simulation
-        for key, old in self._old_values.items():
-            for node_id in list(filter(simulation.is_running, old.kept)):
-                pause = self._lives[node_id].pause
-                owners = {owner for ring in self._rings for owner in ring.owners(key_slot(key))}
-                stores = [simulation.node(item).store for item in owners if simulation.is_running(item)]
-                holds: dict[Fact, bool] = {
-                    "second owner absent": len(stores) < len(owners) or bool(pause and pause.removed & owners),
-                    "cache full": any(store.evictions or store.is_nearly_full for store in stores),
-                    "clocks stood still": pause is not None and pause.stops_clocks,
-                }
-                awake_s = simulation.now_s - (0.0 if pause is None else pause.ended_s)
-                old.note_running(node_id, [fact for fact in holds if holds[fact]], awake_s)
+    def _is_awaited(self, node_id: NodeId, record: RingRecord) -> bool:
+        """Return whether a member of a full stop has a slot with too few owners back, and no new id takes over."""
+        back = self._staying()
+        if record.full_stop is None or not back.issubset(record.ids):
+            return False
+        ring = _ring_of(record.places, record)
+        groups = {ring.owners(slot) for slot in ring.slots_of(node_id)}
+        return any(len(back.intersection(owners)) < self.confirmations(len(owners)) for owners in groups)

@@ -23,7 +23,7 @@ from dataclasses import dataclass, field
 from itertools import count
 from typing import Final
 
-from zephyr.chaos.checks.excuses import Excuse, Fact
+from zephyr.chaos.checks.excuses import Fact
 from zephyr.chaos.sim.loss_watch import LossWatch
 from zephyr.chaos.sim.loss_watch.copies import Copies
 from zephyr.chaos.sim.operations.world import MISSED_BY, World, ring_of
@@ -243,7 +243,7 @@ class Keys:
         if value == key.value or value in key.unknown:
             return
         if value is not None:
-            if not self._watch.excuse_stale(key.name, value) - {Excuse.UNREPAIRED_OWNER}:
+            if not self._watch.excuse_stale(key.name, value):
                 raise ViolationError(f"revived: {key.name.decode()} is {value!r}, and not {key.value!r}")
         elif not self._watch.excuse_miss(key.name, *self._facts_of_unknown_write(key)):
             raise ViolationError(f"lost: {key.name.decode()}")

@@ -3,7 +3,7 @@
 from collections.abc import Hashable
 
 from zephyr.chaos.sim.loss_watch import LossWatch
-from zephyr.chaos.sim.loss_watch.copies import has_unchecked
+from zephyr.chaos.sim.loss_watch.standing import is_loading
 from zephyr.chaos.sim.operations.steps import LOADING, STOPPING
 from zephyr.chaos.sim.operations.world import World
 from zephyr.protocol.model import NodeId
@@ -25,7 +25,7 @@ class Symmetry:
     def note_exit(self, node_id: NodeId) -> None:
         """Take note of a node that has just exited by itself."""
         node = self._world.node(node_id)
-        self._saved[node_id] = (node.record, has_unchecked(node), node.rebalancing.is_done)
+        self._saved[node_id] = (node.record, is_loading(node), node.rebalancing.is_done)
 
     def situation(self, moment: str) -> Hashable:
         """Return the cluster's state. Equal ones are taken to have equal futures."""
@@ -55,7 +55,7 @@ class Symmetry:
             words["absent"] = record.absence is not None and node_id in record.absence.ids
         if node is not None:
             words |= {"runs": True, "no-ring": node.record is None, "copies": node.rebalancing.is_copying}
-            words["unchecked"] = has_unchecked(node)
+            words["unchecked"] = world.is_checking(node_id)
         saved = self._saved.get(node_id)
         if words["file"] or words.get("unchecked"):
             words["killed"] = saved == "killed"
