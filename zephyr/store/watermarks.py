@@ -140,22 +140,25 @@ class Watermarks:
 
     # --- clocks ---------------------------------------------------------------------------------------
 
-    def follow_clock(self, now: Instant) -> None:
+    def follow_write(self, version: Version, now: Instant) -> None:
         """Fall with a wall clock that was set back. Otherwise the node would refuse all writes until it caught up.
 
-        If that clock jumps forward again, the earlier time was the right one, and so were the watermarks.
+        That takes a write whose clock agrees. If only this node's clock is behind, the watermarks are still right.
         """
-        fall, present = self._fall, now.unix_ms
-        if (
-            fall is not None
-            and present - fall.at.unix_ms > 1000 * (now.monotonic_s - fall.at.monotonic_s) + _AHEAD_MAX_MS
-        ):
-            limit, fall.at = version_after(present), now
+        limit_ms = now.unix_ms + _AHEAD_MAX_MS
+        if version_unix_ms(version) <= limit_ms < version_unix_ms(self.highest):
+            self._fall_to(version_after(now.unix_ms - _AHEAD_MAX_MS), now)
+
+    def follow_clock(self, now: Instant) -> None:
+        """Undo a fall if the wall clock jumps forward again, because the earlier time was then the right one."""
+        fall = self._fall
+        if fall is None:
+            return
+        if now.unix_ms - fall.at.unix_ms > 1000 * (now.monotonic_s - fall.at.monotonic_s) + _AHEAD_MAX_MS:
+            limit, fall.at = version_after(now.unix_ms - 1), now
             self.close(min(fall.closed, limit))
             for slot, version in enumerate(fall.forgotten):
                 self.forget(slot, min(version, limit))
-        elif version_unix_ms(self.highest) > present + _AHEAD_MAX_MS:
-            self._fall_to(version_after(present - 1), now)
 
     def _fall_to(self, limit: Version, now: Instant) -> None:
         forgotten, closed = [self.forgotten(slot) for slot in range(SLOTS)], self.closed

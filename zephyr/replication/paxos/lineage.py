@@ -23,7 +23,8 @@ from zephyr.store.record import VERSION_MAX, record_origin
 def is_applied(version: Version, read: Prepare, base: bytes, inquiry: LineageQuery | None) -> bool | None:
     """Return whether a write has been applied, or None if that is unknown. `base` is what flushes left of the read."""
     if read.newest() < version:
-        return False  # And the round's promises keep it out.
+        # The round's promises keep it out. But it may have been read, and then deleted and forgotten.
+        return False if read.forgotten() < version else None
     if base and record_origin(base) <= version:
         return record_origin(base) == version  # With an older origin, a round has overwritten it unseen.
     if read.context.history.origins.has(version) or (inquiry is not None and version in inquiry.origins):

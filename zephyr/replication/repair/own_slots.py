@@ -21,10 +21,16 @@ class OwnSlots:
         spread: Callable[[int], int] = lambda _slot: 0,
     ) -> None:
         self.spread = spread
+        self.started: Version = b""
+        """When this process started, while it checks the slots of a place that an earlier one has had. Otherwise empty.
+
+        That process may have closed, so this one acknowledges no older write. It may also have acknowledged a write
+        that is lost with it, so the sources must close there too.
+        """
         self.began: Version = b""
         """When this node began to fetch the slots whose checks are open. Empty without any."""
         self.late_writes: set[Version] = set()
-        """The older versions that coordinators have written here since then. They are new writes, and no copies."""
+        """The older versions that coordinators have written here since then. An emptied slot keeps them."""
         self._standing = standing
         self._watermarks = store.watermarks
 

@@ -9,8 +9,11 @@ has its voters (`zephyr.replication.confirmation`):
 
     the voters are                         this node has then forgotten up to         and keeps
     N - W + 1 or more previous owners      the lowest version that so many have       what so many of them confirm
-    fewer: those that are in sync          the highest of theirs                      what all of them confirm
+    fewer: those that are in sync          the highest of all sources                 what all of them confirm
     none                                   the moment at which it began to fetch      only later writes
+
+If the voters are too few, a source that is not in sync may be the only one to have acknowledged a write. So it refutes
+the values that are older than what it has forgotten.
 
 With one replica, no other owner could ever confirm a value, so nothing is dropped.
 
@@ -172,7 +175,7 @@ class SlotChecks:
 
     def rest(self) -> None:
         """Note that no slot is open, and no scan may open one."""
-        self._own_slots.began = b""
+        self._own_slots.began = self._own_slots.started = b""
         self._own_slots.late_writes.clear()
 
     # --- results --------------------------------------------------------------------------------------
@@ -215,27 +218,44 @@ class SlotChecks:
         voters = voters_of(self._transfers.settings, states, owners, audit.lost)
         is_anybody_silent = any(owner not in states and owner not in audit.lost for owner in owners)
         if voters.are_too_few and is_anybody_silent and self._id in states:
-            self._pass([slot for slot in slots if slot not in self.pending], VERSION_ZERO, now)
+            self._pass([slot for slot in slots if slot not in self.pending], VERSION_ZERO)
             return  # A silent owner is not lost. A slot from a state file waits for it, and a hand-over does not.
         others = [states[voter].closed for voter in voters.ids if voter != self._id]
         closed = min(others, default=watermarks.closed if voters.ids else VERSION_ZERO)
+        closed = min(closed, self._transfers.closing.proposal(now))
+        self._transfers.closing.close(max(others, default=b""), now)
         if audit.holders.replicas == 1 and audit.ring.replicas == 1:
-            self._pass(slots, closed, now)
+            self._pass(slots, closed)
             return
-        below, is_confirmed = self._inherit(slots, voters, states, known)
+        floor = self._floor(slots[0], voters, states)
+        below, is_confirmed = self._inherit(slots, voters, states, known, floor)
         if not voters.ids:
             kept = {slot for slot in slots if self._has_only_copy(slot, known)}
             audit.note_emptied([slot for slot in slots if slot not in kept], has_dropped=self._id in known)
-            self._pass(sorted(kept), closed, now)
+            self._pass(sorted(kept), closed)
             slots = [slot for slot in slots if slot not in kept]
         if is_confirmed:
-            self._pass(slots, closed, now)
+            self._pass(slots, closed)
         else:
             self._checked.update(dict.fromkeys(slots, closed))
-            self._values.begin({slot: SlotDoubt(min(known.values()), below, self._on_checked) for slot in slots})
+            doubts = {slot: SlotDoubt(min(known.values()), below, self._on_checked) for slot in slots}
+            for doubt in doubts.values():
+                doubt.floor, doubt.is_emptied = floor, not voters.ids
+            self._values.begin(doubts)
+
+    def _floor(self, slot: int, voters: Voters, states: dict[NodeId, SlotState]) -> Version:
+        """Return up to where the owners without a vote have forgotten, if that matters."""
+        forgotten = [state.forgotten for owner, state in states.items() if owner not in voters.ids]
+        own = VERSION_ZERO if self._id in voters.ids else self._watermarks.forgotten(slot)
+        return max([own, *forgotten]) if voters.are_too_few else VERSION_ZERO
 
     def _inherit(
-        self, slots: list[int], voters: Voters, states: dict[NodeId, SlotState], known: dict[NodeId, Version]
+        self,
+        slots: list[int],
+        voters: Voters,
+        states: dict[NodeId, SlotState],
+        known: dict[NodeId, Version],
+        floor: Version,
     ) -> tuple[Version, bool]:
         """Forget as much as the voters have. Return up to where values must be current, and whether all of them are.
 
@@ -243,12 +263,13 @@ class SlotChecks:
         """
         watermarks, own_id = self._watermarks, self._id
         forgotten = sorted([states[voter].forgotten for voter in voters.ids])
-        below = forgotten[voters.need - 1] if forgotten else self._own_slots.began
+        below = max(floor, forgotten[voters.need - 1] if forgotten else self._own_slots.began)
+        self._transfers.closing.note_forgotten(below if forgotten else VERSION_ZERO)
         count = 0
         for voter in voters.ids:
             of_others = min([version for sender, version in known.items() if sender != voter], default=VERSION_MAX)
             count += voter == own_id or states[voter].forgotten <= of_others
-        is_confirmed = count >= voters.need or not known
+        is_confirmed = not known or (count >= voters.need and floor <= min(known.values()))
         own_forgotten = watermarks.forgotten(slots[0])
         for slot in slots if below > own_forgotten else []:
             watermarks.forget(slot, below)
@@ -267,19 +288,18 @@ class SlotChecks:
     def _on_checked(self, slot: int, doubt: SlotDoubt, now: Instant) -> None:
         closed = self._checked.pop(slot)
         if doubt.is_decided:
-            self._pass([slot], closed, now)
+            self._pass([slot], closed)
         elif slot in self._untrusted:
             self._postponed.add(slot)
             self._retry_s = min(self._retry_s, now.monotonic_s + RETRY_S)
         else:
-            self._pass([slot], VERSION_ZERO, now)  # It has held its values before. Reads and anti-entropy judge them.
+            self._pass([slot], VERSION_ZERO)  # It has held its values before. Reads and anti-entropy judge them.
 
-    def _pass(self, slots: list[int], closed: Version, now: Instant) -> None:
+    def _pass(self, slots: list[int], closed: Version) -> None:
         """Let slots count. Their values are verified up to the version at which the voters have closed."""
         if not slots:
             return
         store = self._store
-        self._transfers.closing.close(closed, now)
         self._watermarks.verify(slots, closed)
         if store.evictions or store.refused:
             # Of a value that it has evicted, this node may have inherited a deletion without having seen it.

@@ -47,6 +47,10 @@ class SlotDoubt:
         self.done = done
         self.closed = below
         """The version up to which the kept ones are verified."""
+        self.floor: Version = b""
+        """No value that is older than this is kept, whoever confirms it."""
+        self.is_emptied = False
+        """Whether no owner was left to decide. The writes that were under way then stay, although they are older."""
         self.is_decided = True
 
 
@@ -90,7 +94,8 @@ class ValueCheck:
     def is_in_doubt(self, slot: int, _key: Key, version: Version) -> bool:
         """Return whether to ask about a value."""
         doubt = self.doubts[slot]
-        return max(version, doubt.known) < doubt.below and version not in self._own_slots.late_writes
+        is_late_write = doubt.is_emptied and version in self._own_slots.late_writes
+        return max(version, doubt.known) < doubt.below and not is_late_write
 
     def question(self, values: list[DoubtedValue], now: Instant) -> Message:
         """Close the owners up to all that this node has forgotten, because it cannot confirm the values up to there."""
@@ -130,10 +135,11 @@ class ValueCheck:
         voters = voters_of(self._transfers.settings, states, owners, audit.lost)
         is_anybody_silent = any(owner not in states and owner not in audit.lost for owner in owners)
         may_decide = not (voters.are_too_few and is_anybody_silent)
-        was_held = False
+        was_held, floor = False, b"" if doubt is None else doubt.floor
         for value in values:
             is_outdated = NEWER_VERSION in value.said.values()
-            if not is_outdated and may_decide and self._is_confirmed(value, voters, states):
+            tally = self._tally(value, voters, states)
+            if not is_outdated and may_decide and tally.reaches(voters.need) and tally.known >= floor:
                 if value.record:
                     self._transfers.take_confirmed(value, closed, now)
             elif not is_outdated and is_anybody_silent:
@@ -146,7 +152,7 @@ class ValueCheck:
             doubt.closed = min(doubt.closed, closed)
         return [owner for owner in owners if owner not in voters.ids] if was_held else []
 
-    def _is_confirmed(self, value: DoubtedValue, voters: Voters, states: dict[NodeId, SlotState]) -> bool:
+    def _tally(self, value: DoubtedValue, voters: Voters, states: dict[NodeId, SlotState]) -> Tally:
         tally = Tally(value.version)
         for owner, state in states.items():
             statement = self._statement_of(owner, value)
@@ -156,7 +162,7 @@ class ValueCheck:
                 tally.add_other(state.forgotten)
             elif owner in voters.ids:
                 tally.add_holder()
-        return tally.reaches(voters.need)
+        return tally
 
     def _statement_of(self, owner: NodeId, value: DoubtedValue) -> int:
         return value.said.get(owner, NO_VALUE) if owner != self._id else NO_VALUE if value.record else SAME_VALUE
