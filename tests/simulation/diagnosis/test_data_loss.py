@@ -15,8 +15,8 @@ from zephyr.protocol.loss_report import RETENTION_MS, slot_share
 from zephyr.protocol.model import FlushRequest, WriteRequest
 from zephyr.protocol.peer import Operation
 from zephyr.redis.requests import request_for
+from zephyr.replication.closing import INTERVAL_MAX_S
 from zephyr.replication.loss import audit
-from zephyr.replication.repair.anti_entropy import ROUND_S
 from zephyr.replication.repair.cleanup import SlotCleanup
 from zephyr.ring.slots import key_slot
 from zephyr.store.state_file import StateReader
@@ -306,7 +306,7 @@ def test_one_death_may_lose_data_while_copies_are_left_out(fault, relief):
     elif relief == "room":
         version = cluster.nodes()[0].clock.stamp(cluster.simulation.instant().unix_ms)
         cluster.simulation.submit("n1", FlushRequest(b"filler", version, 5))
-        cluster.wait(2 * ROUND_S)
+        cluster.wait(2 * INTERVAL_MAX_S)
     fault(cluster, "n4")
     assert [(it.nodes, it.lost) for it in cluster.reports()] == ([] if relief else [(("n4",), 0)])
 

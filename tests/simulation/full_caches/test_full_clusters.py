@@ -11,7 +11,7 @@ from tests.support.simulation.full_stores import ROOM, VALUE, FillingClient
 from tests.support.simulation.membership import read_all
 from zephyr.node.readiness import STALLED_MAX_S
 from zephyr.protocol.model import WriteRequest
-from zephyr.replication.repair.anti_entropy import ROUND_S
+from zephyr.replication.closing import INTERVAL_MAX_S
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import HybridLogicalClock, pack_record
 
@@ -55,7 +55,7 @@ def test_owners_that_evict_other_keys_list_nothing_and_still_find_a_missed_delet
         before = client.total(lambda node: node.anti_entropy.counts["different"])
         for _ in range(600):
             write(rng.choice(keys[1:]))
-            cluster.wait(ROUND_S / 600)
+            cluster.wait(INTERVAL_MAX_S / 600)
             for node_id, key in zip(IDS[:3], rng.sample(keys, 3), strict=True):
                 for used in (key, keys[0]):
                     now_ms = cluster.instant().unix_ms
@@ -91,7 +91,7 @@ def test_the_newest_keys_have_three_copies_after_two_kills_and_then_repair_ends(
         return node.store.evictions + node.rebalancing.transfers.records_taken
 
     before = client.total(moved)
-    client.cluster.wait(ROUND_S)
+    client.cluster.wait(INTERVAL_MAX_S)
     assert client.total(lambda node: node.anti_entropy.counts["same"])
     assert client.total(moved) == before
 

@@ -7,7 +7,7 @@ import pytest
 from tests.support.simulation.full_stores import ROOM, FillingClient
 from zephyr.membership.proposals import RingProposer
 from zephyr.protocol.model import ReadRequest
-from zephyr.replication.repair.anti_entropy import ROUND_S
+from zephyr.replication.closing import INTERVAL_MAX_S
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import record_version
 from zephyr.store.uses import IN_USE_MS
@@ -76,7 +76,7 @@ def test_a_lost_zone_costs_no_key_and_all_copies_return_with_it():
     client.write(10)
     assert client.fewest_copies() > 0
     client.start("n5", "n6")
-    client.cluster.wait(ROUND_S + 15)
+    client.cluster.wait(INTERVAL_MAX_S + 15)
     assert client.copies(client.keys) == {3}
 
 

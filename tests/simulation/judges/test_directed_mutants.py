@@ -22,9 +22,9 @@ from zephyr.chaos.sim.faults import SETTINGS
 from zephyr.config import SLOTS, Settings
 from zephyr.protocol.model import ReadRequest, WriteRequest
 from zephyr.replication import flush_versions, reads
+from zephyr.replication.closing import INTERVAL_MAX_S
 from zephyr.replication.queries import scan
 from zephyr.replication.reads import OwnerCopy, QuorumRead
-from zephyr.replication.repair.anti_entropy import ROUND_S
 from zephyr.replication.repair.hints import HintedHandoff
 from zephyr.replication.repair.merkle import TreeWalk
 from zephyr.store.record import CLOCK_DRIFT_MAX_MS, HybridLogicalClock
@@ -114,7 +114,7 @@ def a_write_reaches_one_owner_and_is_read_there_first():
 def an_owner_misses_a_value_that_nobody_reads():
     plan = Plan()
     plan.ask("n1", WriteRequest(KEY, b"new"), without=["n3"])
-    plan.simulation.wait(ROUND_S + 15)
+    plan.simulation.wait(INTERVAL_MAX_S + 15)
     assert plan.simulation.is_in_sync([*plan.simulation.nodes])
     plan.simulation.take_stock([KEY])
     return plan.verdict(check_acknowledged_lost)

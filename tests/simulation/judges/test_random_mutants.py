@@ -12,7 +12,7 @@ from zephyr.config import Settings
 from zephyr.pubsub.inbox import Inbox
 from zephyr.replication import group_reads
 from zephyr.replication.loss import audit
-from zephyr.replication.repair import restore, restore_evidence
+from zephyr.replication.repair.saved_pages import SavedPages
 from zephyr.replication.repair.transfer import Transfer
 from zephyr.tracking.table import TrackingTable
 
@@ -24,12 +24,17 @@ def acknowledges_without_delivering(inbox, request, now_s):
     return inbox._take(request, [0] * len(request.publications), now_s)
 
 
+def loses_the_page(pages, take_next=SavedPages.take_next):
+    take_next(pages)
+    return []
+
+
 MUTANTS = {
     "claims": (ONE_IS_A_QUORUM, r"(stale-reads|read-your-writes|atomic) \d+x"),
     "mixed": (ONE_IS_A_QUORUM, r"values \d+x"),
     "tracking": ((TrackingTable, "report", lambda *_, **__: 0), r"told of changes \d+x"),
     "messages": ((Inbox, "receive", acknowledges_without_delivering), r"no silent loss \d+x"),
-    "restarts": ((restore, "weigh", lambda *_: restore_evidence.NOTHING), r"none-lost \d+x"),
+    "restarts": ((SavedPages, "take_next", loses_the_page), r"none-lost \d+x"),
     "groups": ((group_reads, "has_expired_keys", lambda *_: False), r"(values|leases end) \d+x"),
     "losses": ((audit, "judge", lambda *_, **__: "lost"), "a false report|outlives|lost other slots"),
     "late": ((LateCluster, "deadline_s", lambda *_: inf), "was undone"),

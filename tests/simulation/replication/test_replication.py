@@ -21,7 +21,7 @@ from zephyr.protocol.model import (
     WriteRequest,
 )
 from zephyr.protocol.peer import Operation
-from zephyr.replication.repair.anti_entropy import ROUND_S
+from zephyr.replication.closing import INTERVAL_MAX_S
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import VERSION_BYTES, record_value, record_version
 
@@ -120,7 +120,7 @@ def test_repair_sends_at_most_twice_the_bytes_that_differed(monkeypatch):
 
     monkeypatch.setattr(cluster, "_depart", counted_call)
     monkeypatch.setattr(cluster, "_answer", counted_answer)
-    cluster.wait(ROUND_S + 10)
+    cluster.wait(INTERVAL_MAX_S + 10)
     assert [key for key in missed if stored_value(cluster, "n5", key) != b"b" * 1000] == []
     differed = sum(len(key) + VERSION_BYTES + 1000 for key in missed)
     assert sent[Operation.FETCH] < 1.1 * differed, "each record is sent once"
