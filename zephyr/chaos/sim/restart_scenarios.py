@@ -28,7 +28,7 @@ from zephyr.chaos.sim.ledger import Ledger
 from zephyr.chaos.sim.mixed_client import MixedClients
 from zephyr.chaos.sim.recorded import SETTLE_S, RecordedSimulation
 from zephyr.config import Settings
-from zephyr.protocol.events import StateRoomChanged
+from zephyr.protocol.events import EvictionRequested, StateRoomChanged
 from zephyr.protocol.model import NodeId
 
 SHAPES = ((3, 3), (4, 3), (5, 3), (3, 3), (5, 3), (4, 3), (1, 3), (3, 2), (3, 1), (5, 5), (2, 3))
@@ -193,13 +193,24 @@ class RestartsRun(FaultyCluster):
         if late:
             for node_id in late:
                 self._note_lost_file(node_id)
-            self._wait_until(lambda: simulation.is_serving(early), "the others did not go on")
+            self._go_on_without(late, early)
             self._change_keys()
             for node_id in late:
                 self._start(node_id)
         for node_id in away:
             self._stay_away(node_id)
         self._disturb_check(self.ids)
+
+    def _go_on_without(self, late: list[NodeId], early: list[NodeId]) -> None:
+        """Wait until the late members are removed. If the grace time does not do that, evict them."""
+        simulation = self.simulation
+        evicts_s = simulation.now_s + 2 * RESTART_GRACE_S
+        self._wait_until(lambda: simulation.is_serving(early) or simulation.now_s > evicts_s, "no time has passed")
+        record = simulation.node(early[0]).record
+        if record is not None and record.full_stop is not None:
+            for node_id in late:
+                simulation.order(early[0], EvictionRequested(node_id))
+        self._wait_until(lambda: simulation.is_serving(early), "the others did not go on")
 
     def _maybe_change_ring(self) -> None:
         """Perhaps kill a node, and wait until the others have begun to replace it, or a little longer."""

@@ -35,6 +35,8 @@ class Confirmers:
             for item in said.values()
         )
         """Whether any of them may fail to."""
+        self.undecided: set[int] = set()
+        """The slots of the values that only an owner which has not answered could have confirmed."""
 
     def confirm(
         self, slot: int, version: Version, holders: dict[NodeId, Version], *, has_exact_version: bool = True
@@ -62,4 +64,9 @@ class Confirmers:
             else:
                 tally.add_other(max(forgotten, said.newest_ghost) if counts_ghosts else forgotten)
         need = self._context.replica.confirmations_needed(slot, placement)
-        return tally.reaches(need if placement.read_need() >= need else 1)
+        if placement.read_need() < need:
+            return tally.reaches(1)
+        is_confirmed = tally.reaches(need)
+        if not (is_confirmed or len(in_sync) == len(placement.owners) or self._context.store.has_evicted):
+            self.undecided.add(slot)
+        return is_confirmed

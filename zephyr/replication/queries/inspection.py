@@ -36,6 +36,8 @@ from zephyr.store.record import record_expires_unix_ms, record_is_tombstone, rec
 TIMEOUT_S: Final = 1.0
 """After this time, the query uses the replies that have arrived. It waits for a silent owner as long as a read does."""
 
+_TOO_FEW: Final = Inspection((), Failure.UNAVAILABLE, "too few replicas of some keys answered")
+
 
 def inspect(
     context: JobContext, request: InspectRequest, is_routable: Callable[[NodeId], bool], now: Instant
@@ -66,10 +68,10 @@ def _inspection(context: JobContext, slots: list[int], replies: dict[NodeId, Ins
                 if facts.value is not None:
                     holders[owner] = facts.version
         if len([copy for copy in found if copy.is_in_sync]) < max(1, placement.read_need()):
-            return Inspection((), Failure.UNAVAILABLE, "too few replicas of some keys answered")
+            return _TOO_FEW
         is_confirmed = not holders or owners.confirm(slot, max(holders.values()), holders)
         values.append(_newest_value(found) if is_confirmed else None)
-    return Inspection(tuple(values))
+    return _TOO_FEW if owners.undecided else Inspection(tuple(values))
 
 
 def _said(slots: list[int], reply: Inspected) -> SlotsSaid:

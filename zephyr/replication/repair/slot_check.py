@@ -301,7 +301,7 @@ class SlotChecks:
             return
         store = self._store
         self._watermarks.verify(slots, closed)
-        if store.evictions or store.refused:
+        if store.has_evicted:
             # Of a value that it has evicted, this node may have inherited a deletion without having seen it.
             digest = hash_key(self._id.encode() + self._own_slots.began) & DIGEST_MASK
             for slot in self._untrusted.intersection(slots):
