@@ -46,6 +46,8 @@ RETRY_S: Final = 0.5
 
 _ADMITTED: Final = ""
 """Stands for the senders of the values that have come by a write, a hint or a read's repair."""
+_UNCHECKED: Final = " "
+"""Stands for the sources that have sent values before their own check, which may have dropped them since."""
 
 
 class _Sent:
@@ -57,12 +59,15 @@ class _Sent:
         """The state at the first page of a slot that takes several."""
         self.known: dict[int, Version] = {}
         """Slot -> the version up to which all values from this source are known to be current."""
+        self.lowest_standing: dict[int, int] = {}
+        """Slot -> the lowest standing with which the source has sent values, unless it was always in sync."""
 
     def remove(self, slots: Iterable[int]) -> None:
         for slot in slots if self.complete or self.begun or self.known else ():
             self.complete.pop(slot, None)
             self.begun.pop(slot, None)
             self.known.pop(slot, None)
+            self.lowest_standing.pop(slot, None)
 
 
 _Evidence: TypeAlias = tuple[
@@ -159,6 +164,8 @@ class SlotChecks:
             sent.known[slot] = min(known[slot], sent.known.get(slot, VERSION_MAX))
             if slot in states:
                 sent.begun.setdefault(slot, states[slot])
+                if states[slot].standing < sent.lowest_standing.get(slot, IN_SYNC):
+                    sent.lowest_standing[slot] = states[slot].standing
 
     def take_slots(self, source: NodeId, states: dict[int, SlotState]) -> None:
         """Note the slots that a source has sent in full. Only its closing before their first pages counts."""
@@ -168,6 +175,10 @@ class SlotChecks:
             if first is not None and first.closed < state.closed:
                 state = SlotState(state.standing, state.spread, state.forgotten, state.verified, first.closed)
             sent.complete[slot] = state
+            if sent.lowest_standing.get(slot, IN_SYNC) < state.standing:
+                del sent.lowest_standing[slot]
+                unchecked = self._sent.setdefault(_UNCHECKED, _Sent()).known
+                unchecked[slot] = min(sent.known.pop(slot), unchecked.get(slot, VERSION_MAX))
 
     def end(self, slots: set[int]) -> None:
         """Note that these slots wait for no source that can answer."""
