@@ -30,7 +30,7 @@ from zephyr.protocol.peer import Status
 from zephyr.replication.repair.rebalancing import Rebalancing
 from zephyr.replication.repair.survey import DoubtedValue, Survey, keys_and_versions
 from zephyr.ring.record import RingRecord
-from zephyr.store.record import record_is_tombstone, version_after
+from zephyr.store.record import VERSION_BYTES, record_is_tombstone, version_after
 from zephyr.version_10 import replies
 from zephyr.version_10.partitions import applies_to
 from zephyr.version_10.unchecked import UncheckedValues
@@ -45,11 +45,9 @@ class StaleValues:
     """Checks this node's older values after a pause, a removal or a start with a state file."""
 
     def __init__(self, rebalancing: Rebalancing, now: Instant) -> None:
-        self.unchecked = UncheckedValues()
+        self.unchecked = UncheckedValues(self._has_older_value)
         self.past = replies.OwnPast(now)
         self.dropped_count = 0
-        self.waiting_for: set[NodeId] = set()
-        """The absent owners that values wait for."""
         self._rebalancing = rebalancing
         self._transfers = transfers = rebalancing.transfers
         self._settings = transfers.settings
@@ -68,6 +66,8 @@ class StaleValues:
         self._unsearched: set[int] = set()
         self._searching: set[int] = set()
         self._undecided: dict[int, set[Key]] = {}
+        self._silent: dict[int, frozenset[NodeId]] = {}
+        """The slots with undecided values -> the owners that have not answered about them."""
         self._retry_s = inf
 
     # --- state for other modules ----------------------------------------------------------------------
@@ -83,6 +83,11 @@ class StaleValues:
         return sum(map(len, self.unchecked.slots.values()))
 
     @property
+    def waiting_for(self) -> set[NodeId]:
+        """The absent owners that values wait for."""
+        return {owner for owners in set(self._silent.values()) for owner in owners}
+
+    @property
     def has_slices(self) -> bool:
         """Whether `poll` needs time."""
         return bool(self._searching) and self._survey.has_slices and self._may_ask
@@ -93,6 +98,9 @@ class StaleValues:
         record = self._record
         is_in_use = record is not None and record.version == self._rebalancing.version
         return record is not None and is_in_use and record.owner_place(self._settings.id) is not None
+
+    def _has_older_value(self, slot: int, key: Key) -> bool:
+        return b"" < (self._store.stored(slot, key) or b"")[:VERSION_BYTES] < self._before
 
     def deadline(self) -> float:
         """Return the monotonic second at which `poll` has other work."""
@@ -162,7 +170,7 @@ class StaleValues:
         self.unchecked.slots.clear()
         self.unchecked.slots.update({slot: set() for slot in slots})
         self._survey.remove(self._searching)
-        self._unsearched, self._searching, self._undecided = set(slots), set(slots), {}
+        self._unsearched, self._searching, self._undecided, self._silent = set(slots), set(slots), {}, {}
         self._survey.add(slots)
 
     def ring_changed(self, record: RingRecord, now: Instant) -> None:
@@ -184,11 +192,18 @@ class StaleValues:
             return []
         if now.monotonic_s >= self._retry_s:
             waiting = self.unchecked.slots.keys() - self._searching
-            due = sorted([slot for slot in waiting if all(item in living for item in self._rebalancing.others(slot))])
+            due = sorted([slot for slot in waiting if self._may_be_decided(slot, living)])
+            for slot in due:
+                del self._silent[slot]
             self._searching.update(due)
             self._survey.add(due)
             self._retry_s = now.monotonic_s + RETRY_S if len(due) < len(waiting) else inf
         return self._survey.poll(living, now, has_time=has_time)
+
+    def _may_be_decided(self, slot: int, living: Container[NodeId]) -> bool:
+        """Return whether an owner that a slot waits for runs again, or has lost its place."""
+        others = self._rebalancing.others(slot)
+        return any(owner in living or owner not in others for owner in self._silent[slot])
 
     # --- the rules of the survey ----------------------------------------------------------------------
 
@@ -219,7 +234,7 @@ class StaleValues:
             is_refuted = is_outdated or (self._files_needed is None and said.count(replies.ABSENT) >= need)
             if not is_refuted and (silent := others.keys() - value.said.keys()):
                 self._undecided.setdefault(value.slot, set()).add(value.key)
-                self.waiting_for.update(silent)
+                self._silent[value.slot] = self._silent.get(value.slot, frozenset()) | silent
             elif is_refuted or self._files_needed is not None:
                 self._drop(value, is_outdated=is_outdated)
             elif replies.ABSENT in said:
@@ -253,5 +268,3 @@ class StaleValues:
             self._retry_s = min(self._retry_s, now.monotonic_s + RETRY_S)
         else:
             del self.unchecked.slots[slot]
-        if not self.unchecked.slots:
-            self.waiting_for.clear()
