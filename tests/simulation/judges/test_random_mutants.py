@@ -5,7 +5,7 @@ from math import inf
 
 import pytest
 
-from tests.support.simulation.mutants import one_is_a_quorum
+from tests.support.simulation.mutants import loses_the_page, one_is_a_quorum
 from zephyr.chaos.sim.late_scenarios import LateCluster
 from zephyr.chaos.simulate import cases, play
 from zephyr.config import Settings
@@ -22,11 +22,6 @@ ONE_IS_A_QUORUM = Settings, "quorum", one_is_a_quorum
 
 def acknowledges_without_delivering(inbox, request, now_s):
     return inbox._take(request, [0] * len(request.publications), now_s)
-
-
-def loses_the_page(pages, take_next=SavedPages.take_next):
-    take_next(pages)
-    return []
 
 
 MUTANTS = {

@@ -4,13 +4,15 @@ from dataclasses import replace
 
 import pytest
 
+from tests.support.simulation.forgetting import drop_calls
 from tests.support.simulation.large_hash import FIELDS, block, held, hset
 from tests.support.simulation.restarts import saving_cluster, start_and_sync, state_losses, stop_all, stop_and_save
 from zephyr.chaos.values import incompressible
-from zephyr.replication.repair.saved_pages import INDEX_SHARE_MAX, PACKED_SHARE_MAX
+from zephyr.protocol.peer import Operation
+from zephyr.replication.repair.saved_pages import PACKED_SHARE_MAX
 from zephyr.ring.slots import key_slot
 from zephyr.store.memory import FILE_EXCESS_SHARE
-from zephyr.store.record import pack_record
+from zephyr.store.record import VERSION_BYTES, pack_record
 
 HOT = [b"hot-%d" % number for number in range(40)]
 
@@ -44,7 +46,7 @@ def full_cache(value_bytes, key_bytes=0, count=3, memory=256 << 10):
                 assert all(store.get(key_slot(key), key, cluster.instant().unix_ms) for key in HOT)
         put(cluster, cold_key(number).rjust(key_bytes), incompressible(value_bytes))
     cluster.wait(3)
-    assert not any(store.ghost_room(0) for store in stores(cluster))
+    assert all(store.forgotten.count for store in stores(cluster))
     return cluster
 
 
@@ -78,7 +80,7 @@ def test_a_cache_full_of_large_values_keeps_all_keys_through_a_full_stop():
     assert_all_keys_survive_a_full_stop(full_cache(4000, memory=2 << 20))
 
 
-def test_the_index_of_many_small_values_displaces_none_of_them():
+def test_so_does_a_cache_full_of_small_values():
     assert_all_keys_survive_a_full_stop(full_cache(1))
 
 
@@ -97,7 +99,7 @@ def test_with_less_memory_the_coldest_entries_go(count, value_bytes, divisor):
     set_memory(cluster, (512 << 10) // divisor)
     cluster.start_nodes(*cluster.hosts)
     for store in stores(cluster):
-        assert store.memory.restored_bytes <= store.bytes_max * (PACKED_SHARE_MAX + FILE_EXCESS_SHARE + INDEX_SHARE_MAX)
+        assert store.memory.restored_bytes <= store.bytes_max * (PACKED_SHARE_MAX + FILE_EXCESS_SHARE)
     start_and_sync(cluster)
     for store in stores(cluster):
         newest = before[-(store.items - len(HOT)) // 2 :]
@@ -128,10 +130,19 @@ def test_with_less_memory_the_coldest_collections_go_with_their_bodies():
     assert (node.store.memory.restored_bytes, node.store.bodies.offered) == (0, {})
 
 
-def test_a_thinned_file_resumes_no_slot_while_other_owners_have_kept_running():
+def test_what_thinning_leaves_out_counts_as_forgotten():
     cluster = full_cache(2000)
+    store = cluster.node("n3").store
+    saved = {key: store.stored(key_slot(key), key)[:VERSION_BYTES] for key in keys_of(store)}
     stop_and_save(cluster, "n3")
     set_memory(cluster, 128 << 10)
-    start_and_sync(cluster, "n3")
-    assert keys_of(cluster.node("n3").store) >= {*HOT}
-    assert not cluster.node("n3").rebalancing.resumed
+    end = drop_calls(cluster, lambda _host, call: call.operation == Operation.PULL_RANGES)
+    cluster.start("n3")
+    cluster.until(lambda: cluster.node("n3").rebalancing.resumed)
+    store = cluster.node("n3").store
+    left_out = [key for key in saved.keys() - keys_of(store) if not store.ghost(key_slot(key), key)]
+    assert left_out
+    assert all(store.watermarks.forgotten(key_slot(key)) >= saved[key] for key in left_out)
+    end()
+    start_and_sync(cluster)
+    assert keys_of(store) >= {*HOT}

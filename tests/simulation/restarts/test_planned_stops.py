@@ -23,8 +23,6 @@ from zephyr.chaos.sim.admin import debug_cluster
 from zephyr.node import shutdown
 from zephyr.protocol.events import Departure, DrainRequested, EvictionRequested, StopRequested
 from zephyr.protocol.model import Failure, FlushRequest, ReadRequest, ScanCursor, ScanRequest
-from zephyr.protocol.pages import GHOST
-from zephyr.replication.repair import saved_pages
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import record_value, version_after
 
@@ -82,9 +80,20 @@ def with_a_doubtful_key(value, **settings):
 # --- an owner stays away --------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("value", [b"new", pytest.param(None, marks=pytest.mark.nightly)])
-def test_two_of_three_serve_what_their_files_decide_and_name_the_third_for_the_rest(value):
+@pytest.mark.parametrize("value", [b"new", None])
+def test_two_of_three_serve_what_both_confirm_and_name_the_third_for_the_rest(value):
     cluster = with_a_doubtful_key(value)
+    begin(cluster, "n1", "n2")
+    assert (get(cluster, OTHER), get(cluster, b"never written")) == (b"old", None)
+    assert get(cluster, KEY) == (value or Failure.UNAVAILABLE), "n2 has forgotten nothing since the new value"
+    assert value or "n3 is absent" in cluster.ask("n1", ReadRequest(KEY)).detail
+    start_and_sync(cluster, "n3")
+    assert read(cluster, KEY) == value
+
+
+@pytest.mark.parametrize("value", [b"new", pytest.param(None, marks=pytest.mark.nightly)])
+def test_at_version_10_a_value_that_only_one_of_two_files_has_waits_for_the_third(value):
+    cluster = with_a_doubtful_key(value, version_max=10)
     begin(cluster, "n1", "n2")
     assert (get(cluster, OTHER), get(cluster, b"never written")) == (b"old", None)
     failed = cluster.ask("n1", ReadRequest(KEY))
@@ -98,8 +107,9 @@ def test_two_of_three_serve_what_their_files_decide_and_name_the_third_for_the_r
 
 
 @pytest.mark.nightly
-def test_a_scan_does_not_pass_over_a_waiting_value():
-    cluster = with_a_doubtful_key(b"new")
+@pytest.mark.parametrize(("version", "value"), [(10, b"new"), (11, None)])
+def test_a_scan_does_not_pass_over_a_waiting_value(version, value):
+    cluster = with_a_doubtful_key(value, version_max=version)
     begin(cluster, "n1", "n2")
     cursor, failure = ScanCursor(0, b""), None
     while cursor is not None and failure is None:
@@ -110,8 +120,9 @@ def test_a_scan_does_not_pass_over_a_waiting_value():
 
 
 @pytest.mark.nightly
-def test_a_waiting_value_is_dropped_when_the_absent_owner_loses_its_place():
-    cluster = with_a_doubtful_key(None, restart_grace=8.0)
+@pytest.mark.parametrize("version", [10, 11])
+def test_a_waiting_value_is_dropped_when_the_absent_owner_loses_its_place(version):
+    cluster = with_a_doubtful_key(None, restart_grace=8.0, version_max=version)
     begin(cluster, "n1", "n2", wait_s=12)
     assert (get(cluster, KEY), get(cluster, OTHER)) == (None, b"old")
 
@@ -125,25 +136,17 @@ def flush(cluster):
     assert cluster.ask("n1", FlushRequest(KEY, write(cluster, b"stamp", None).version, 10.0)).failure is None
 
 
-def removed_while_waiting(remove):
-    cluster = with_a_doubtful_key(b"new")
+@pytest.mark.nightly(but=["10-delete", "11-flush"])
+@pytest.mark.parametrize("remove", [delete, flush])
+@pytest.mark.parametrize("version", [10, 11])
+def test_a_value_that_is_removed_while_an_owner_is_away_stays_removed_after_a_second_stop(version, remove):
+    cluster = with_a_doubtful_key(b"new", version_max=version)
     begin(cluster, "n1", "n2")
     remove(cluster)
     assert get(cluster, KEY) is None
     stop_and_save(cluster, "n1", "n2")
     start_and_sync(cluster, *cluster.hosts)
-    return read(cluster, KEY)
-
-
-@pytest.mark.parametrize("remove", [delete, flush])
-def test_a_waiting_value_that_is_removed_is_not_saved_again(remove):
-    assert removed_while_waiting(remove) is None
-
-
-@pytest.mark.nightly
-def test_it_would_return_if_pages_were_saved_as_they_were_loaded(monkeypatch):
-    monkeypatch.setattr(saved_pages.Leftover, "_unrefuted", lambda _self, part: part)
-    assert removed_while_waiting(delete) == b"new"
+    assert read(cluster, KEY) is None
 
 
 def test_an_owner_without_its_file_does_not_stand_in_for_the_absent_one():
@@ -184,11 +187,14 @@ def without_etcd(count):
 @pytest.mark.nightly
 @pytest.mark.parametrize("restarts", [0, 3])
 def test_without_etcd_members_that_came_too_late_neither_serve_their_files_nor_turn_the_ring_back(restarts):
-    cluster = stopping_cluster(5, restart_grace=12.0, **without_etcd(5))
+    cluster = stopping_cluster(5, **without_etcd(5))
     fill(cluster)
     deleted = owned_by_the_last_two(cluster)
     stop_all(cluster)
-    begin(cluster, "n1", "n2", "n3", wait_s=18)
+    begin(cluster, "n1", "n2", "n3")
+    for node_id in ("n4", "n5"):
+        cluster.order("n1", EvictionRequested(node_id))
+    cluster.until(lambda: cluster.is_serving(["n1", "n2", "n3"]))
     for key in deleted:
         write(cluster, key, None)
     forget_deletions(cluster)
@@ -206,12 +212,14 @@ def test_without_etcd_members_that_came_too_late_neither_serve_their_files_nor_t
 @pytest.mark.nightly
 @pytest.mark.parametrize("is_late", [True, False])
 def test_without_etcd_the_only_copy_waits_for_most_members_too(is_late):
-    cluster = stopping_cluster(replicas=1, restart_grace=6.0, **without_etcd(3))
+    cluster = stopping_cluster(replicas=1, **without_etcd(3))
     fill(cluster)
     own = [key for key in KEYS if cluster.node("n1").ring.owners(key_slot(key)) == ("n3",)]
     stop_all(cluster)
     if is_late:
-        begin(cluster, "n1", "n2", wait_s=12)
+        begin(cluster, "n1", "n2")
+        cluster.order("n1", EvictionRequested("n3"))
+        cluster.until(lambda: cluster.is_serving(["n1", "n2"]))
         for key in own:
             write(cluster, key, None)
         stop_and_save(cluster, "n1", "n2")
@@ -222,21 +230,36 @@ def test_without_etcd_the_only_copy_waits_for_most_members_too(is_late):
     assert [get(cluster, key) for key in KEYS] == [None if is_late and key in own else key for key in KEYS]
 
 
-def test_files_of_unrecorded_stops_do_not_outvote_an_owner_that_stayed_up():
-    cluster = stopping_cluster(5)
+def after_unrecorded_stops_beside_an_owner_that_has_forgotten(version):
+    cluster = stopping_cluster(5, version_max=version)
     fill(cluster)
-    deleted = owned_by_the_last_two(cluster)
+    keys = owned_by_the_last_two(cluster)
     cluster.switch_etcd(is_up=False)
     stop_and_save(cluster, "n4")
     stop_and_save(cluster, "n5")
-    for node_id, key in product(["n1", "n2", "n3"], deleted):  # As after a deletion with w=1 that is forgotten.
+    for node_id, key in product(["n1", "n2", "n3"], keys):  # As if it had missed the write, and forgotten newer ones.
         store = cluster.node(node_id).store
         store.drop_slot(key_slot(key))
-        store.forgotten.add(GHOST.pack(0, version_after(cluster.instant().unix_ms)), key_slot(key))
-    begin(cluster, "n4", "n5", wait_s=5)
-    assert {read(cluster, key) for key in deleted} == {None}
+        store.watermarks.forget(key_slot(key), version_after(cluster.instant().unix_ms))
+    start_and_sync(cluster, "n4", "n5")
+    cluster.until(
+        lambda: (
+            not any(cluster.node(host).status(cluster.instant()).state_file.waiting_values for host in cluster.hosts)
+        )
+    )
+    return cluster, keys
+
+
+def test_two_files_of_unrecorded_stops_confirm_each_other():
+    cluster, keys = after_unrecorded_stops_beside_an_owner_that_has_forgotten(11)
+    assert [read(cluster, key) for key in keys] == keys != []
+
+
+def test_at_version_10_they_do_not_outvote_an_owner_that_stayed_up():
+    cluster, keys = after_unrecorded_stops_beside_an_owner_that_has_forgotten(10)
+    assert {read(cluster, key) for key in keys} == {None}
     cluster.switch_etcd(is_up=True)
-    assert_losses_are_reported(cluster, deleted)  # Nobody can tell them from writes that the owner has missed.
+    assert_losses_are_reported(cluster, keys)  # Nobody can tell them from writes that the owner has missed.
 
 
 # --- a second stop --------------------------------------------------------------------------------------

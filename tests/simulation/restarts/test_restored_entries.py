@@ -1,13 +1,14 @@
 """What a restarted node keeps of its state file. Mutants show that the main safeguards are needed."""
 
 from dataclasses import replace
-from math import inf
 from types import SimpleNamespace
 
 import pytest
 
 from tests.support.simulation.cluster import gossip_seeds
 from tests.support.simulation.directed import colour_of
+from tests.support.simulation.forgetting import reported
+from tests.support.simulation.mutants import loses_the_page
 from tests.support.simulation.restarts import (
     KEY,
     OTHER,
@@ -31,10 +32,12 @@ from zephyr.chaos.values import incompressible
 from zephyr.config import SLOTS
 from zephyr.protocol.events import StopRequested
 from zephyr.protocol.model import Failure, FlushRequest, ReadRequest, WriteRequest
-from zephyr.replication.repair import restore, restore_evidence
 from zephyr.replication.repair.hints import HintedHandoff
+from zephyr.replication.repair.restore import Restore
+from zephyr.replication.repair.saved_pages import SavedPages
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import record_value
+from zephyr.store.watermarks import Watermarks
 
 # --- one node -----------------------------------------------------------------------------------------
 
@@ -47,7 +50,7 @@ def test_a_node_keeps_what_is_unchanged_with_its_time_of_use():
     write(cluster, KEY, b"new")
     start_and_sync(cluster, "n3")
     store = cluster.node("n3").store
-    assert restore_reports(cluster) == ["1 values kept, 1 outdated, 0 not confirmed"]
+    assert restore_reports(cluster) == ["2 values loaded"]
     assert [record_value(store.stored(key_slot(key), key)) for key in (KEY, OTHER)] == [b"new", b"used"]
     assert store.uses.last_ms(OTHER) == used_ms > 0
     assert store.memory.restored_bytes == 0
@@ -67,8 +70,8 @@ def test_a_deletion_holds_that_the_others_have_forgotten():
     assert deleted_and_forgotten_meanwhile() == (None, b"old")
 
 
-def test_it_would_not_if_the_highest_version_won(monkeypatch):
-    monkeypatch.setattr(restore, "weigh", lambda *_: restore_evidence.IN_SYNC)
+def test_it_would_not_if_owners_confirmed_what_they_have_forgotten(monkeypatch):
+    monkeypatch.setattr(Watermarks, "forget", lambda *_: None)
     assert deleted_and_forgotten_meanwhile() == (b"old", b"old")
 
 
@@ -104,17 +107,8 @@ def test_a_flush_holds_that_came_meanwhile():
     assert read(cluster, OTHER) == b"old"
 
 
-def test_a_file_that_is_too_old_is_dropped():
-    cluster = saving_cluster(1, tombstone_grace=5.0)
-    stop_all(cluster)
-    cluster.wait(6)
-    start_and_sync(cluster, "n1")
-    assert read(cluster, KEY) is None
-    assert "--tombstone-grace" in restore_reports(cluster)[0]
-
-
 @pytest.mark.nightly
-def test_so_is_one_whose_node_has_a_clock_that_was_set_back():
+def test_a_file_is_dropped_if_the_clock_of_its_node_was_set_back():
     cluster = saving_cluster(1)
     stop_all(cluster)
     cluster.clock_offsets_ms["n1"] = -30_000
@@ -139,14 +133,14 @@ def test_a_full_stop_loses_nothing_but_what_expires(count, replicas):
 
 
 @pytest.mark.nightly
-@pytest.mark.parametrize(("lost", "value"), [(["n1"], b"old"), (["n1", "n2"], None)])
-def test_a_value_needs_a_majority_of_the_files(lost, value):
+@pytest.mark.parametrize(("lost", "at_risk"), [(["n1"], []), (["n1", "n2"], [KEY])])
+def test_one_file_of_a_full_stop_keeps_a_value_and_its_slot_is_reported_without_a_second(lost, at_risk):
     cluster = saving_cluster()
     stop_all(cluster)
     for node_id in lost:
         del cluster.files[node_id]
     start_and_sync(cluster, *cluster.hosts)
-    assert read(cluster, KEY) == value
+    assert (read(cluster, KEY), reported(cluster, [KEY])) == (b"old", at_risk)
 
 
 @pytest.mark.nightly
@@ -197,22 +191,15 @@ def test_a_deletion_holds_that_is_forgotten_before_the_files_are_checked():
     assert deleted_and_forgotten_before_the_last_node_starts() == (None, b"old")
 
 
-@pytest.mark.nightly
-def test_it_would_not_if_writes_were_not_noted_in_the_versions_of_the_file(monkeypatch):
-    monkeypatch.setattr(restore_evidence.SavedVersions, "note_write", lambda *_: None)
-    assert deleted_and_forgotten_before_the_last_node_starts() == (b"old", b"old")
-
-
 def test_a_sole_owner_answers_no_read_before_it_has_stored_its_file(monkeypatch):
     cluster = saving_cluster(1)
     stop_all(cluster)
-    monkeypatch.setattr(restore.Restore, "poll", lambda *_: [])
-    monkeypatch.setattr(restore.Restore, "deadline", lambda _: inf)
+    monkeypatch.setattr(Restore, "poll", lambda *_: None)
     cluster.start("n1")
-    cluster.until(lambda: cluster.node("n1").restore.is_checking)
+    cluster.until(lambda: cluster.node("n1").restore.is_loading)
     assert cluster.ask("n1", ReadRequest(KEY)).failure is Failure.UNAVAILABLE
     node = cluster.node("n1")
-    assert node.readiness() == ("checking the state file: 1 pages are left",)
+    assert node.readiness() == ("loading the state file: 1 pages are left",)
     assert node.status(cluster.instant()).repair.pending_slots == SLOTS
     monkeypatch.undo()
     assert read(cluster, KEY) == b"old"
@@ -247,7 +234,7 @@ def test_files_that_load_slowly_are_kept(etcd, stopped, load_s):
         cluster.etcd.wipe()
     cluster.load_s = load_s
     start_and_sync(cluster, *hosts)
-    assert restore_reports(cluster).count("2 values kept, 0 outdated, 0 not confirmed") == len(hosts)
+    assert restore_reports(cluster).count("2 values loaded") == len(hosts)
     assert (read(cluster, KEY), cluster.node(hosts[0]).record.cluster_id) == (b"old", cluster_id)
 
 
@@ -294,13 +281,16 @@ def ledger_after_a_restart(stopped):
 
 
 @pytest.mark.parametrize(
-    ("verdict", "check", "stopped"),
-    [(restore_evidence.IN_SYNC, "none-revived", ["n3"]), (restore_evidence.NOTHING, "none-lost", ["n1", "n2", "n3"])],
+    ("mutant", "check", "stopped"),
+    [
+        ((Watermarks, "forget", lambda *_: None), "none-revived", ["n3"]),
+        ((SavedPages, "take_next", loses_the_page), "none-lost", ["n1", "n2", "n3"]),
+    ],
 )
-def test_the_ledger_is_red_if_files_are_served_unchecked_or_not_at_all(monkeypatch, verdict, check, stopped):
+def test_the_ledger_is_red_if_files_are_served_unchecked_or_not_at_all(monkeypatch, mutant, check, stopped):
     monkeypatch.setattr(HintedHandoff, "keep", lambda *_: False)  # Hints would bring the deletions.
     assert colour_of(check, ledger_after_a_restart(stopped)) == "green"
-    monkeypatch.setattr(restore, "weigh", lambda *_: verdict)
+    monkeypatch.setattr(*mutant)
     assert colour_of(check, ledger_after_a_restart(stopped)) == "red"
 
 
@@ -349,13 +339,15 @@ def test_the_status_says_why_a_file_was_dropped():
     assert "in the future" in loss
 
 
-@pytest.mark.nightly
-def test_the_status_counts_the_values_that_too_few_owners_confirm():
-    cluster = saving_cluster()
-    stop_all(cluster)
-    del cluster.files["n2"], cluster.files["n3"]
-    start_and_sync(cluster, *cluster.hosts)
-    assert state_losses(cluster, "n1") == ("2 values were dropped, because too few owners confirmed them",)
+def test_the_timeline_counts_the_values_that_too_few_owners_confirm():
+    cluster = saving_cluster(restart_grace=1.0, lease_ttl=3.0, evict_after=1.0)
+    stop_and_save(cluster, "n3")
+    cluster.until(lambda: cluster.is_serving(["n1", "n2"]))
+    write(cluster, KEY, None)
+    forget_deletions(cluster)
+    start_and_sync(cluster, "n3")
+    [line] = [line for line in cluster.log if " note values-dropped " in line]
+    assert "n3 1 values were dropped, because too few owners confirm them" in line
 
 
 @pytest.mark.nightly

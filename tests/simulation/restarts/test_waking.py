@@ -1,20 +1,17 @@
-"""A node with a state folder that wakes from a long pause waits for the others, or else gives up its old values."""
+"""A node with a state folder that wakes from a long pause waits for the others, or else reports their loss."""
 
-import itertools
 from dataclasses import replace
 
 import pytest
 
 from tests.support.simulation.cluster import gossip_seeds
+from tests.support.simulation.forgetting import reported
 from tests.support.simulation.restarts import saving_cluster, stop_and_save, write
 from zephyr.chaos.sim.admin import cluster_health
 from zephyr.chaos.sim.machines import MachineSimulation
-from zephyr.membership.wake import drop_scope
 from zephyr.node.view import NodeView
 from zephyr.protocol.events import EvictionRequested
 from zephyr.protocol.model import ReadRequest, WriteRequest
-from zephyr.protocol.operations import Fetch, call_of
-from zephyr.protocol.peer import Status
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import record_value
 
@@ -164,7 +161,7 @@ def test_so_does_the_grace_time_after_a_start():
     assert not cluster.node("n1").reconciler.startup.is_over
 
 
-def test_a_node_without_a_state_folder_neither_waits_nor_drops():
+def test_a_node_without_a_state_folder_does_not_wait():
     cluster = outlived_the_others(state_dir="", restart_grace=300.0)
     cluster.until(lambda: cluster.is_serving(["n1"]))
     assert values(cluster, KEYS) == {b"old"}
@@ -182,58 +179,46 @@ def test_the_log_and_health_say_that_the_node_waits():
     assert (first["code"], first["nodes"], health["healthy"]) == ("members-awaited", ["n2", "n3"], False)
 
 
-# --- the drop -------------------------------------------------------------------------------------------
+# --- its end --------------------------------------------------------------------------------------------
 
 
 @pytest.mark.nightly(but=["eviction-etcd", "grace-no etcd"])
 @pytest.mark.parametrize("has_etcd", [True, False], ids=["etcd", "no etcd"])
 @pytest.mark.parametrize("end", ["eviction", "grace"])
-def test_a_node_that_gives_the_others_up_serves_no_old_value_and_reports_the_loss(end, has_etcd):
-    cluster, written = slept_through_a_stop(has_etcd=has_etcd)
+def test_a_node_that_gives_the_others_up_decides_alone_and_reports_that(end, has_etcd):
+    cluster, _ = slept_through_a_stop(has_etcd=has_etcd)
     cluster.wait(2)
     if end == "eviction":
-        assert "drops its values" in NodeView(cluster.node("n1")).eviction_warning()
+        assert "may have missed writes" in NodeView(cluster.node("n1")).eviction_warning()
         evict(cluster, "n2")
-    while not cluster.is_serving(["n1"]):  # No moment lets one out.
-        assert cluster.now_s < 120
-        assert cluster.ask("n1", ReadRequest(KEYS[0], timeout_s=0.5)).record is None
-        cluster.wait(0.05)
-    assert values(cluster, written) == {None}
-    cluster.wait(3)
-    assert reported_as_lost(cluster) == KEYS
+    cluster.until(lambda: cluster.is_serving(["n1"]))
+    assert (values(cluster, KEYS), values(cluster, NEW_KEYS)) == ({b"old"}, {None})
+    assert reported(cluster, KEYS + NEW_KEYS) == KEYS + NEW_KEYS
     assert NodeView(cluster.node("n1")).eviction_warning() == ""
     write(cluster, KEYS[0], b"later")
     assert values(cluster, KEYS[:1]) == {b"later"}
 
 
-def test_an_eviction_right_after_the_pause_drops_the_values_too():
+def test_an_eviction_right_after_the_pause_is_reported_too():
     cluster = outlived_the_others(has_etcd=False)
     cluster.wait(0.01)
     evict(cluster, "n2")
     cluster.until(lambda: cluster.is_serving(["n1"]))
-    assert stored(cluster) == []
+    assert stored(cluster) == reported(cluster, KEYS) == KEYS
 
 
 @pytest.mark.nightly(but=["no etcd"])
 @pytest.mark.parametrize("has_etcd", [True, False], ids=["etcd", "no etcd"])
-def test_a_node_drops_its_values_if_another_sleeper_gives_the_others_up(has_etcd):
+def test_so_is_each_missed_write_if_another_sleeper_gives_the_others_up(has_etcd):
     cluster, written = slept_through_a_stop(5, ("n1", "n2"), has_etcd=has_etcd)
     cluster.wait(2)
     evict(cluster, "n3", by="n2")
     cluster.until(lambda: cluster.is_serving(["n1", "n2"]))
-    assert values(cluster, written) == {None}
+    missed = [key for key in written if values(cluster, [key]) != {b"new"}]
+    assert reported(cluster, missed) == missed != []
 
 
-@pytest.mark.smoke
-def test_a_node_that_may_have_to_drop_its_values_gives_them_to_no_peer():
-    cluster = outlived_the_others()
-    cluster.wait(2)
-    node = cluster.node("n1")
-    node.coordinator.replica.withheld.enter("unchecked outage", lambda: False)  # That check would withhold them too.
-    assert node.serve_peer(*call_of(Fetch((KEYS[0],))), node.record.version, cluster.instant())[0] == Status.UNCONFIRMED
-
-
-def test_beside_a_member_that_has_stayed_awake_a_node_drops_only_the_slots_of_which_most_owners_are_gone():
+def test_beside_a_member_that_has_stayed_awake_a_node_reports_only_the_slots_of_which_most_owners_are_gone():
     cluster = filled_cluster(5)
     ring, dead = cluster.node("n1").ring, {"n2", "n3", "n4"}
     owned = [key for key in KEYS if "n1" in ring.owners(key_slot(key))]
@@ -244,10 +229,9 @@ def test_beside_a_member_that_has_stayed_awake_a_node_drops_only_the_slots_of_wh
     cluster.wait(LEASE_S / 2 + 0.2)
     for host in dead:
         cluster.crash(host)
-    cluster.node("n5").store.drop_slot(key_slot(shared := next(key for key in owned if key not in outvoted)))
     cluster.resume("n1")
     cluster.until(lambda: cluster.is_serving(["n1", "n5"]))
-    assert (values(cluster, outvoted), values(cluster, [shared])) == ({None}, {b"old"})
+    assert (values(cluster, owned), reported(cluster, owned)) == ({b"old"}, outvoted)
 
 
 def test_a_wait_that_has_run_out_drops_nothing_while_the_ring_stays():
@@ -291,14 +275,4 @@ def test_a_node_that_was_removed_takes_the_ring_over_without_its_old_values(coun
     assert "n1" not in cluster.node("n1").record.ids
     cluster.until(lambda: cluster.is_serving(["n1"]))
     assert values(cluster, written) == {None}
-
-
-def test_a_witness_never_widens_the_drop_and_a_node_in_each_majority_drops_nothing():
-    order = ["nothing", "slots of the removed", "all slots"]
-    for owners, has_kept_place in itertools.product(range(1, 8), (True, False)):
-        narrow, wide = (
-            drop_scope(owners_per_slot=owners, has_kept_place=has_kept_place, has_witness=has_witness)
-            for has_witness in (True, False)
-        )
-        assert order.index(narrow) <= order.index(wide)
-        assert (wide == "nothing") == (has_kept_place and owners - 1 < owners // 2 + 1)
+    assert reported_as_lost(cluster) == KEYS

@@ -1,0 +1,212 @@
+"""n1 has missed deletions, and too few owners confirm its old values. Each test needs one part of that rule.
+
+No hint and no anti-entropy helps here, because either would hide a missing part.
+"""
+
+import asyncio
+
+import pytest
+
+from tests.support.simulation.forgetting import (
+    DELETED,
+    FOLDERS,
+    KEPT,
+    delete_and_forget,
+    drop_calls,
+    forgetful_cluster,
+    found,
+    held,
+    loss_reports,
+    read,
+    reported,
+    sleep_until_removed,
+    until_removed,
+    until_settled,
+    wake,
+    write,
+)
+from tests.support.simulation.listed_keys import all_keys, through
+from tests.support.simulation.restarts import stop_and_save
+from zephyr.api import keyspace
+from zephyr.protocol.model import Condition, Failure, InspectRequest, UpdateRequest
+from zephyr.protocol.peer import Operation
+from zephyr.replication.repair.hints import HintedHandoff
+
+pytestmark = pytest.mark.smoke
+
+
+@pytest.fixture(autouse=True)
+def no_hints(monkeypatch):
+    monkeypatch.setattr(HintedHandoff, "keep", lambda *_: False)
+
+
+def unrepaired_cluster(nodes=3, **options):
+    cluster = forgetful_cluster(nodes, **options)
+    drop_calls(cluster, lambda _host, call: call.operation == Operation.COMPARE_TREE)
+    return cluster
+
+
+def without_n1(cluster):
+    """Let no write reach n1. Return a function that ends this."""
+    return drop_calls(cluster, lambda _host, call: call.node_id == "n1")
+
+
+def behind_forgotten_deletions(**options):
+    cluster = unrepaired_cluster(**options)
+    end = without_n1(cluster)
+    delete_and_forget(cluster)
+    end()
+    assert held(cluster, "n1", DELETED) == DELETED
+    return cluster
+
+
+def found_without(cluster, silent, keys=DELETED + KEPT):
+    """Return the keys that hit through n1 while one owner does not answer. The read of a doubtful value may fail."""
+    drop_calls(cluster, lambda _host, call: call.node_id == silent)
+    return [key for key, outcome in zip(keys, read(cluster, keys, quorum="quorum"), strict=True) if outcome.record]
+
+
+def answer_to(cluster, request):
+    ticket = cluster.submit("n1", request)
+    cluster.until(lambda: ticket in cluster.surveys)
+    return cluster.surveys[ticket]
+
+
+# --- a fault that nobody notices ------------------------------------------------------------------------
+
+
+def pause(cluster):
+    """The sockets of a paused node are soon full, so most writes never reach it."""
+    cluster.stop("n1")
+    end = without_n1(cluster)
+    return lambda: (end(), cluster.resume("n1"))
+
+
+def cut(cluster):
+    cluster.split("n1")
+    return cluster.heal
+
+
+@pytest.mark.parametrize("fault", [pause, cut])
+def test_no_request_sees_a_key_that_was_deleted_with_many_others_during_a_short_fault(fault):
+    cluster = unrepaired_cluster(lease_ttl=10.0)
+    ring = cluster.node("n1").record
+    end = fault(cluster)
+    delete_and_forget(cluster)
+    cluster.wait(1)
+    end()
+    cluster.wait(0.6)
+    assert (cluster.node("n1").record, held(cluster, "n1", DELETED)) == (ring, DELETED)
+
+    assert asyncio.run(all_keys(*through(cluster, "n1"), keyspace.Selection(0, b"deleted"))) == []
+    assert asyncio.run(keyspace.count_keys(*through(cluster, "n1"), keyspace.Selection(0, b""))) == len(KEPT) + 2
+    facts = answer_to(cluster, InspectRequest(0, (DELETED[0], KEPT[0]))).values
+    assert [item is not None for item in facts] == [False, True]
+    exists = (Condition(is_match=True, versions=()),)
+    for key, node_id in zip(DELETED[1:], cluster.hosts * 2, strict=False):
+        assert cluster.ask(node_id, UpdateRequest(key, "put", exists, b"new")).failure is Failure.PRECONDITION
+    for node_id in cluster.hosts:
+        assert found(cluster, DELETED + KEPT, node_id, quorum=None) == KEPT
+
+
+# --- an owner restarts ----------------------------------------------------------------------------------
+
+
+def test_an_owner_that_has_restarted_empty_confirms_nothing_before_its_check():
+    cluster = behind_forgotten_deletions()
+    drop_calls(cluster, lambda _host, call: call.node_id == "n3")
+    cluster.restart("n2")
+    cluster.wait(1)
+    assert {outcome.record for outcome in read(cluster, DELETED, quorum="quorum")} == {None}
+
+
+def test_an_owner_that_has_restarted_empty_inherits_what_the_others_have_forgotten():
+    cluster = behind_forgotten_deletions()
+    cluster.restart("n2")
+    until_settled(cluster)
+    assert held(cluster, "n2", DELETED + KEPT) == KEPT
+    assert found_without(cluster, "n3") == KEPT
+
+
+def test_a_state_file_keeps_what_its_node_has_forgotten():
+    cluster = behind_forgotten_deletions(**FOLDERS)
+    stop_and_save(cluster, "n2")
+    cluster.start("n2")
+    until_settled(cluster)
+    assert held(cluster, "n1", DELETED) == DELETED
+    assert found_without(cluster, "n3") == KEPT
+
+
+def test_the_values_of_an_outdated_file_count_only_if_the_other_owners_confirm_them():
+    cluster = unrepaired_cluster(**FOLDERS, restart_grace=1.0)
+    stop_and_save(cluster, "n1")
+    until_removed(cluster, "n1")
+    delete_and_forget(cluster)
+    cluster.start("n1")
+    until_settled(cluster)
+    assert held(cluster, "n1", DELETED + KEPT) == KEPT
+
+
+# --- the ring changes -----------------------------------------------------------------------------------
+
+
+def test_the_values_of_a_removed_node_count_only_if_the_other_owners_confirm_them():
+    cluster = unrepaired_cluster()
+    sleep_until_removed(cluster, "n1")
+    delete_and_forget(cluster)
+    wake(cluster, "n1")
+    assert held(cluster, "n1", DELETED + KEPT) == KEPT
+
+
+def test_a_new_owner_takes_no_value_that_only_the_owner_which_is_behind_confirms():
+    cluster = behind_forgotten_deletions(shutdown_delay=0.1)
+    cluster.start("n4")
+    cluster.leave("n2")
+    until_removed(cluster, "n2")
+    assert held(cluster, "n4", DELETED + KEPT) == KEPT
+    assert found_without(cluster, "n3") == KEPT
+
+
+def test_an_owner_that_remains_alone_drops_what_those_that_hand_over_do_not_confirm():
+    cluster = behind_forgotten_deletions(shutdown_delay=0.1)
+    cluster.leave("n2")
+    cluster.leave("n3")
+    until_settled(cluster, "n1")
+    assert found(cluster, DELETED + KEPT) == KEPT
+    assert loss_reports(cluster) == ()
+
+
+# --- two owners are lost --------------------------------------------------------------------------------
+
+
+def test_an_owner_that_decides_alone_keeps_its_values_and_reports_when_the_others_were_last_heard():
+    cluster = unrepaired_cluster()
+    lost_ms = cluster.instant().unix_ms
+    cluster.crash("n2")
+    cluster.crash("n3")
+    cluster.wait(2)
+    cluster.start_nodes("n2", "n3")
+    until_settled(cluster)
+    assert found(cluster, KEPT) == reported(cluster, KEPT) == KEPT
+    for node_id in cluster.hosts:
+        [report] = loss_reports(cluster, node_id)
+        assert (report.nodes, report.lost) == (("n2", "n3"), 0)
+        assert lost_ms - 2000 < report.heard_unix_ms <= lost_ms
+
+
+@pytest.mark.parametrize("last", [("n1",), ("n2", "n3")], ids=["the file is checked last", "it is checked first"])
+def test_a_file_that_has_passed_no_check_does_not_decide_alone(last):
+    cluster = unrepaired_cluster(**FOLDERS)
+    stop_and_save(cluster, "n1")
+    write(cluster, DELETED, is_deletion=True)
+    end = drop_calls(cluster, lambda host, call: host in last and call.operation == Operation.PULL_RANGES)
+    cluster.restart("n2", "n3")
+    cluster.start("n1")
+    first = [cluster.node(host) for host in cluster.hosts if host not in last]
+    cluster.until(lambda: all(node.record and node.rebalancing.is_done for node in first))
+    end()
+    until_settled(cluster)
+    for node_id in cluster.hosts:
+        assert held(cluster, node_id, DELETED) == []
+    assert found(cluster, DELETED) == []
+    assert reported(cluster, DELETED) == DELETED
