@@ -12,8 +12,8 @@ has its voters (`zephyr.replication.confirmation`):
     fewer: those that are in sync          the highest of all sources                 what all of them confirm
     none                                   the moment at which it began to fetch      only later writes
 
-If the voters are too few, a source that is not in sync may be the only one to have acknowledged a write. So it refutes
-the values that are older than what it has forgotten.
+If the voters are too few, a source that is not in sync may be the only one to have acknowledged a write. So it must
+confirm each value, too.
 
 With one replica, no other owner could ever confirm a value, so nothing is dropped.
 
@@ -73,7 +73,8 @@ class _Sent:
 _Evidence: TypeAlias = tuple[
     Owners, tuple[SlotState | None, ...], tuple[Version | None, ...], SlotState | None, Version
 ]
-"""The owners, the state and the `known` of each source, this node's own vote, and what it has forgotten."""
+"""The owners, the state and the `known` of each source, this node's own vote, and what it has forgotten if
+any value has entered past the gate."""
 
 
 class SlotChecks:
@@ -90,7 +91,8 @@ class SlotChecks:
         self.open: set[int] = set()
         self.pending: set[int] = set()
         """Those of the open slots that are not in sync. The others are handed over."""
-        self._untrusted = transfers.untrusted
+        self._candidates = transfers.candidates
+        self._untrusted = transfers.candidates.slots
         """Those of the pending slots that are not from a current state file."""
         self._transfers = transfers
         self._id = transfers.settings.id
@@ -146,8 +148,9 @@ class SlotChecks:
         self._forget(slots)
 
     def _forget(self, slots: Collection[int]) -> None:
-        for found in (self.open, self.pending, self._untrusted, self._due, self._postponed):
+        for found in (self.open, self.pending, self._due, self._postponed):
             found.difference_update(slots)
+        self._candidates.remove(slots)
         if not self.open:
             self.open.clear()  # A set keeps its table otherwise.
             self._sent, self._checked = {}, {}
@@ -208,7 +211,8 @@ class SlotChecks:
         for slot in slots:
             own = None if slot in self._untrusted else self._own_slots.state(slot)
             states, known = tuple([it.get(slot) for it in completes]), tuple([it.get(slot) for it in knowns])
-            alike.setdefault((holders.owners(slot), states, known, own, watermarks.forgotten(slot)), []).append(slot)
+            doubt = watermarks.forgotten(slot) if slot in self._candidates.past_gate else b""
+            alike.setdefault((holders.owners(slot), states, known, own, doubt), []).append(slot)
         for (owners, states, known, own, _), group in alike.items():
             by_owner = {senders[at]: state for at, state in enumerate(states) if state is not None}
             if own is not None:
@@ -238,8 +242,7 @@ class SlotChecks:
         if audit.holders.replicas == 1 and audit.ring.replicas == 1:
             self._pass(slots, closed)
             return
-        floor = self._floor(slots[0], voters, states)
-        below, is_confirmed = self._inherit(slots, voters, states, known, floor)
+        below, is_confirmed = self._inherit(slots, voters, states, known)
         if not voters.ids:
             kept = {slot for slot in slots if self._has_only_copy(slot, known)}
             audit.note_emptied([slot for slot in slots if slot not in kept], has_dropped=self._id in known)
@@ -251,44 +254,34 @@ class SlotChecks:
             self._checked.update(dict.fromkeys(slots, closed))
             doubts = {slot: SlotDoubt(min(known.values()), below, self._on_checked) for slot in slots}
             for doubt in doubts.values():
-                doubt.floor, doubt.is_emptied = floor, not voters.ids
+                doubt.is_emptied = not voters.ids
             self._values.begin(doubts)
 
-    def _floor(self, slot: int, voters: Voters, states: dict[NodeId, SlotState]) -> Version:
-        """Return up to where the owners without a vote have forgotten, if that matters."""
-        forgotten = [state.forgotten for owner, state in states.items() if owner not in voters.ids]
-        own = VERSION_ZERO if self._id in voters.ids else self._watermarks.forgotten(slot)
-        return max([own, *forgotten]) if voters.are_too_few else VERSION_ZERO
-
     def _inherit(
-        self,
-        slots: list[int],
-        voters: Voters,
-        states: dict[NodeId, SlotState],
-        known: dict[NodeId, Version],
-        floor: Version,
+        self, slots: list[int], voters: Voters, states: dict[NodeId, SlotState], known: dict[NodeId, Version]
     ) -> tuple[Version, bool]:
         """Forget as much as the voters have. Return up to where values must be current, and whether all of them are.
 
         From now on, the store admits only values that the voters would confirm.
         """
-        watermarks, own_id = self._watermarks, self._id
+        watermarks = self._watermarks
         forgotten = sorted([states[voter].forgotten for voter in voters.ids])
-        below = max(floor, forgotten[voters.need - 1] if forgotten else self._own_slots.began)
+        below = forgotten[voters.need - 1] if forgotten else self._own_slots.began
         self._transfers.closing.note_forgotten(below if forgotten else VERSION_ZERO)
-        count = 0
-        for voter in voters.ids:
-            of_others = min([version for sender, version in known.items() if sender != voter], default=VERSION_MAX)
-            count += voter == own_id or states[voter].forgotten <= of_others
-        is_confirmed = not known or (count >= voters.need and floor <= min(known.values()))
-        own_forgotten = watermarks.forgotten(slots[0])
-        for slot in slots if below > own_forgotten else []:
+        confirming = {owner for owner, state in states.items() if self._confirms_all(owner, state, known)}
+        is_confirmed = len(confirming.intersection(voters.ids)) >= voters.need or not known
+        if voters.are_too_few:
+            below = max([below, *[state.forgotten for state in states.values()]])
+            is_confirmed = is_confirmed and len(confirming) == len(states)
+        for slot in slots if below > VERSION_ZERO else []:
             watermarks.forget(slot, below)
-        if own_id not in states:  # Candidates have not passed the gate, and this node may have forgotten their writes.
-            below = max(below, own_forgotten)
-            copied = [version for sender, version in known.items() if sender not in (own_id, _ADMITTED)]
-            is_confirmed = is_confirmed and own_forgotten <= min(copied, default=VERSION_MAX)
+        if slots[0] in self._candidates.past_gate:
+            return watermarks.forgotten(slots[0]), False
         return below, is_confirmed
+
+    def _confirms_all(self, owner: NodeId, state: SlotState, known: dict[NodeId, Version]) -> bool:
+        """An owner holds the values that it has sent. The others must be current up to what it has forgotten."""
+        return owner == self._id or all(state.forgotten <= known[sender] for sender in known if sender != owner)
 
     def _has_only_copy(self, slot: int, known: dict[NodeId, Version]) -> bool:
         """Return whether all values of a slot are from one source in sync, which was lost between two of its pages."""

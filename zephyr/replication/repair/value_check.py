@@ -47,8 +47,6 @@ class SlotDoubt:
         self.done = done
         self.closed = below
         """The version up to which the kept ones are verified."""
-        self.floor: Version = b""
-        """No value that is older than this is kept, whoever confirms it."""
         self.is_emptied = False
         """Whether no owner was left to decide. The writes that were under way then stay, although they are older."""
         self.is_decided = True
@@ -135,11 +133,10 @@ class ValueCheck:
         voters = voters_of(self._transfers.settings, states, owners, audit.lost)
         is_anybody_silent = any(owner not in states and owner not in audit.lost for owner in owners)
         may_decide = not (voters.are_too_few and is_anybody_silent)
-        was_held, floor = False, b"" if doubt is None else doubt.floor
+        was_held = False
         for value in values:
             is_outdated = NEWER_VERSION in value.said.values()
-            tally = self._tally(value, voters, states)
-            if not is_outdated and may_decide and tally.reaches(voters.need) and tally.known >= floor:
+            if not is_outdated and may_decide and self._is_confirmed(value, voters, states):
                 if value.record:
                     self._transfers.take_confirmed(value, closed, now)
             elif not is_outdated and is_anybody_silent:
@@ -152,20 +149,24 @@ class ValueCheck:
             doubt.closed = min(doubt.closed, closed)
         return [owner for owner in owners if owner not in voters.ids] if was_held else []
 
-    def _tally(self, value: DoubtedValue, voters: Voters, states: dict[NodeId, SlotState]) -> Tally:
-        tally = Tally(value.version)
+    def _is_confirmed(self, value: DoubtedValue, voters: Voters, states: dict[NodeId, SlotState]) -> bool:
+        """If the voters are too few, every owner that has answered must confirm the value."""
+        tally, ids = Tally(value.version), states.keys() if voters.are_too_few else voters.ids
         for owner, state in states.items():
             statement = self._statement_of(owner, value)
             if statement == SAME_VALUE:
                 tally.add_verified(state.verified)
-            if owner in voters.ids and statement == NO_VALUE:
+            if owner in ids and statement == NO_VALUE:
                 tally.add_other(state.forgotten)
-            elif owner in voters.ids:
+            elif owner in ids:
                 tally.add_holder()
-        return tally
+        return len(voters.ids) > 0 and tally.reaches(len(states) if voters.are_too_few else voters.need)
 
     def _statement_of(self, owner: NodeId, value: DoubtedValue) -> int:
-        return value.said.get(owner, NO_VALUE) if owner != self._id else NO_VALUE if value.record else SAME_VALUE
+        if owner != self._id:
+            return value.said.get(owner, NO_VALUE)
+        is_held = not value.record and not self._transfers.candidates.is_past_gate(value.slot, value.version)
+        return SAME_VALUE if is_held else NO_VALUE
 
     def _is_held_by(self, voters: Voters, value: DoubtedValue) -> bool:
         return any(self._statement_of(owner, value) == SAME_VALUE for owner in voters.ids)
@@ -190,7 +191,7 @@ class ValueCheck:
             newest = record[:VERSION_BYTES] if record else mark
             if newest > version:
                 statements.append(NEWER_VERSION)
-            elif record and not record_is_tombstone(record):
+            elif record and not (record_is_tombstone(record) or self._transfers.candidates.is_past_gate(slot, newest)):
                 statements.append(SAME_VALUE if newest == version else OLDER_VALUE)
             else:
                 statements.append(NO_VALUE)
