@@ -18,7 +18,7 @@ export const RUNBOOK = {
   "node-stopped": [
     ["text", "The node saved its data, but the others no longer wait for it, because `--restart-grace` has ended or another node failed meanwhile. Or it stopped while etcd was down. Start it again. If it is gone for good, add another node, or tell the cluster not to expect it:"],
     ["commands", "zephyr evict n5"],
-    ["text", "Otherwise the finding ends when the node's file is too old to load, which by default is after an hour."],
+    ["text", "Otherwise the finding ends after `--tombstone-grace` (1 h), when the node's file is too old to load."],
   ],
   "nodes-down": [
     ["text", "The running nodes answer all requests, but the cache has less memory than before. A client that knows only a dead node's address still fails. Find out why each node exited or stopped responding. Then start it again, or start a new node under any id, and check that it has joined:"],
@@ -91,13 +91,13 @@ export const RUNBOOK = {
   ],
   "state-file": [
     ["text", "Keys that no other node holds may be missing. `zephyr health --cluster` says which of these happened:"],
-    ["item", "Saved values cannot be served without other nodes. Start the nodes that it names, or `zephyr evict` one of them to give up their data."],
+    ["item", "At cluster version 10, saved values cannot be served without other nodes. Start the nodes that it names, or `zephyr evict` one of them to give up their data."],
     ["item", "Data was lost from the state file, after a full disk, a damaged file or a smaller `--memory`. Check the disk before the next restart."],
     ["item", "The node could not remove its file. Delete the file from `--state-dir` yourself, because it is out of date."],
   ],
   "members-awaited": [
     ["text", "Requests fail, although the running nodes count as ready. They have started, or woken from a long pause, without hearing from the other members, whose saved data would be worthless if they went on alone. Start the nodes that the finding names."],
-    ["text", "If those will never return, check that they are really down, and end the wait. This gives up the data of all absent nodes. A node that was paused also drops its own older values, because it may have missed writes:"],
+    ["text", "If those will never return, check that they are really down, and end the wait. This gives up the data of all absent nodes. If a paused node has missed their writes, the values that those replaced can return:"],
     ["commands", "zephyr evict --silent"],
   ],
   "zephyrcopiesmissing": [
@@ -109,7 +109,7 @@ export const RUNBOOK = {
     ["text", "Requests work as long as the remaining nodes respond, but every key lacks a replica. Check with `zephyr members` which nodes are left, and start more. If you want a cluster this small, lower `--replicas`."],
   ],
   "zephyrmemberaway": [
-    ["text", "The node has saved its data and stopped. The others expect it back, so they do not replace its replicas. Requests work unless another node fails; after a stop of all nodes, some keys may have to wait for this one. Start the node that `zephyr members` shows as `restarting`. If it is gone for good, let the others take over. That ends the wait for every absent node, so start all the others first:"],
+    ["text", "The node has saved its data and stopped. The others expect it back, so they do not replace its replicas. Requests work unless another node fails; after a stop of all nodes, some keys may have to wait for this one, and no timer ends that. Start the node that `zephyr members` shows as `restarting`. If it is gone for good, let the others take over. That ends the wait for every absent node, so start all the others first:"],
     ["commands", "zephyr evict n5"],
   ],
   "zephyrmemoryfartoosmall": [
