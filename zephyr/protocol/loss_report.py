@@ -156,7 +156,7 @@ _UnixMs = Annotated[int, Meta(ge=0, lt=1 << 47)]
 _Slots = Annotated[bytes, Meta(max_length=SLOTS // 8)]
 
 
-class _PackedReport(Struct, array_like=True, omit_defaults=True):
+class _PackedReport(Struct, array_like=True):
     first_unix_ms: _UnixMs
     last_unix_ms: _UnixMs
     nodes: Annotated[tuple[Id, ...], Meta(max_length=MEMBERS_MAX)]
@@ -169,17 +169,15 @@ _decode = msgpack.Decoder(Annotated[list[_PackedReport], Meta(max_length=REPORTS
 
 def pack_reports(reports: Iterable[LossReport]) -> bytes:
     """Return reports as msgpack; no bytes for none."""
-    packed = [
-        _PackedReport(
-            it.first_unix_ms,
-            it.last_unix_ms,
-            it.nodes,
-            (_bytes(it.affected), _bytes(it.emptied), _bytes(it.survived)),
-            it.heard_unix_ms,
-        )
-        for it in reports
-    ]
+    packed = [_fields(item) for item in reports]
     return msgpack.encode(packed) if packed else b""
+
+
+def _fields(report: LossReport) -> tuple[object, ...]:
+    """Return the fields of a `_PackedReport`. Cluster version 10 lacks the last one, and msgspec would not omit it."""
+    slot_sets = _bytes(report.affected), _bytes(report.emptied), _bytes(report.survived)
+    fields = report.first_unix_ms, report.last_unix_ms, report.nodes, slot_sets
+    return (*fields, report.heard_unix_ms) if report.heard_unix_ms else fields
 
 
 def unpack_reports(data: bytes) -> list[LossReport]:
