@@ -1,6 +1,7 @@
 """Golden bytes of the peer operations: a request and its reply each.
 
-`peer_version_10.json` has the frames that the nodes of a cluster at version 10 exchange. Version 11 adds none.
+`peer_version_10.json` has the frames that the nodes of a cluster at version 10 exchange, and
+`peer_version_11.json` those that its release adds.
 """
 
 import json
@@ -24,11 +25,13 @@ from zephyr.protocol.model import (
 from zephyr.protocol.pages import GHOST, SlotPart, pack_page
 from zephyr.protocol.peer import LENGTH_BYTES, Status
 from zephyr.protocol.requests import Signal
+from zephyr.protocol.slot_states import IN_SYNC, RESUMED, UNTRUSTED, SlotState, pack_states
 from zephyr.redis.draft import Draft
 from zephyr.redis.dumps import LEND, RESTORE_TYPED, dump, lend
 from zephyr.redis.replies import NULL_ARRAY, Error, pack_reply
 from zephyr.replication.loss.grades import COMPLETE, EMPTY, PARTIAL, SAVED, THINNED, THINNING, proof_of
 from zephyr.replication.paxos.dispatch import TAKES_LONG
+from zephyr.replication.repair.value_check import NEWER_VERSION, NO_VALUE, OLDER_VALUE, SAME_VALUE
 from zephyr.resources.slices import at_once
 from zephyr.store.entry import UnpackedEntry
 from zephyr.store.large.body import Span, empty_body
@@ -40,6 +43,7 @@ from zephyr.store.record import (
     head_extensions,
     pack_record,
     type_extension,
+    version_after,
 )
 from zephyr.store.removals import DELETION, eviction_removal
 from zephyr.updates.codec import encode_outcome, encode_update, pack_outcome
@@ -64,6 +68,14 @@ LONG_LINE = VERSION + b"\x8f\xff\x08\x00" + b"k" * 2048
 PAYLOAD = at_once(dump(Draft(UnpackedEntry(b"v"), 0, 1)))
 TYPED = [RESTORE_TYPED, KEY, b"%d" % EXPIRY_MS, PAYLOAD, b"absttl", b"replace", b"text/html"]
 POPS = [[b"lpop", KEY, b"2"], [b"zrank", KEY, b"member", b"withscore"]]
+FORGOTTEN, VERIFIED, CLOSED = (version_after(NOW_MS - age_ms) for age_ms in (3000, 2000, 1000))
+STATES = pack_states(
+    [
+        (SlotState(IN_SYNC, 3, FORGOTTEN, VERIFIED, CLOSED), [SLOT, 7]),
+        (SlotState(RESUMED, 2, VERSION_ZERO, VERIFIED, CLOSED), [8]),
+        (SlotState(UNTRUSTED, 0, VERSION_ZERO, VERSION_ZERO, CLOSED), [9]),
+    ]
+)
 UPDATE = (
     op.ForwardUpdate(KEY, "increment", ((True, (VERSION,)),), b"v", b"text/plain", 500, -3, "all", 1500),
     op.UpdateOutcome("conflict", "why", RECORD, VERSION, True, answered=2, asked=3, hinted=("n3",)),
@@ -245,6 +257,7 @@ CASES = {
     ),
     "forgotten": (op.AskForgotten(NOW_MS, awaits_sync=True, outage="pause"), op.ForgottenSlots(b"\5\0")),
     "check keys": (op.CheckKeys((KEY, DatabaseKey(15, KEY)), VERSION + BALLOT), op.Vouched(b"\1\2")),
+    "check keys since a time": (op.CheckKeys((KEY,), VERSION, NOW_MS), op.Vouched(b"\4")),
     "list with a group": (
         op.ListKeys(SLOT, b"", SLOT + 1, b"", 10, 16, rank=1),
         op.KeyList(((b"{t}", VERSION, False),), SLOT + 1, b"", (), groups=((b"{t}", (b"{t}a", b"b{t}")),)),
@@ -263,8 +276,43 @@ CASES = {
         op.ForwardUpdate(KEY, "commands", (), msgpack.packb(POPS), b"", None, 0, None, 1500),
         op.UpdateOutcome("", "", None, VERSION, False, 2, 3, (), pack_reply([NULL_ARRAY, [0, 1.5]])),
     ),
+    # Cluster version 11.
+    "read of a verified value": (op.ReadRecord(KEY), op.FoundRecord(RECORD, True, VERIFIED)),
+    "read of a forgotten key": (op.ReadRecord(KEY), op.FoundRecord(None, True, VERSION_ZERO + FORGOTTEN)),
+    "read of a forgotten key with an ending": (
+        op.ReadVersion(KEY),
+        op.FoundRecord(b"", True, VERSION + eviction_removal(NOW_MS) + FORGOTTEN),
+    ),
+    "repair of a verified value": (op.RepairRecord(KEY, RECORD, verified=VERIFIED), op.Repaired(has_changed=True)),
+    "ranges with states": (
+        op.PullRanges(SLOT.to_bytes(8) + bytes(12), b"", has_room=True, lists_all=False, close=CLOSED),
+        op.RangePage(b"", 1, RING, states=STATES),
+    ),
+    "fetch with states": (op.Fetch((KEY,)), op.FetchPage(((KEY, RECORD),), 1, (0,), STATES)),
+    "restore with states": (op.RestoreCopies(((KEY, RECORD),), STATES), op.Done()),
+    "confirm": (
+        op.ConfirmValues((KEY, DatabaseKey(15, KEY), b"a", b"b"), VERSION * 3 + BALLOT, CLOSED),
+        op.Confirmations(bytes([NO_VALUE, OLDER_VALUE, SAME_VALUE, NEWER_VERSION]), STATES),
+    ),
+    "compare tree and close": (
+        op.CompareTree("n2", (-16384,), CLOSED),
+        op.TreeDigests((b"",), CLOSED, VERSION, FORGOTTEN, RING, NOW_MS),
+    ),
+    "list with states": (
+        op.ListKeys(SLOT, b"", SLOT + 1, b"", 10, rank=1),
+        op.KeyList((), SLOT + 1, b"", (), has_all_copies=True, states=STATES, newest_ghost=VERSION),
+    ),
+    "inspect with states": (op.Inspect(0, (KEY,), wants_preview=False), op.Inspected((None,), STATES)),
+    "loss reports with a time of last hearing": (
+        op.LossReports(pack_reports([LossReport(NOW_MS, NOW_MS + 5, ("n2",), 0b110, 0b10, 0, NOW_MS - 4000)])),
+        op.LossReports(b""),
+    ),
 }
-GOLDEN = json.loads(Path(__file__).with_name("peer_version_10.json").read_text())
+GOLDEN = {
+    name: frames
+    for version in (10, 11)
+    for name, frames in json.loads(Path(__file__).with_name(f"peer_version_{version}.json").read_text()).items()
+}
 
 
 def frames_of(name: str) -> list:

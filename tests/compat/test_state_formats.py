@@ -9,12 +9,13 @@ from zephyr.config import SLOTS, Settings
 from zephyr.protocol.events import Departure
 from zephyr.protocol.keys import DatabaseKey
 from zephyr.protocol.pages import SlotPart, unpack_page
+from zephyr.protocol.slot_states import IN_SYNC, SlotState, pack_states, unpack_states
 from zephyr.replication.loss.grades import COMPLETE, proof_of
 from zephyr.resources.ledger import MemoryLedger
 from zephyr.resources.scheduler import Scheduler
 from zephyr.ring.slots import key_slot
 from zephyr.store.ghosts import hash_key
-from zephyr.store.record import HybridLogicalClock, ValueType, pack_record, type_extension
+from zephyr.store.record import HybridLogicalClock, ValueType, pack_record, type_extension, version_after
 from zephyr.store.state_file import StateReader, StateWriter
 from zephyr.store.store import Store
 
@@ -45,7 +46,7 @@ def test_format_1_is_read():
     assert [unpack_page(page) for page in pages] == [sorted(PARTS, key=lambda part: part.slot)]
 
 
-def written():
+def written(states=b""):
     ledger = MemoryLedger(Settings())
     store = Store(
         memory_bytes_max=1 << 20, tombstone_bytes_max=1 << 16, tombstone_grace_ms=60_000, ghosts_max=10,
@@ -55,7 +56,7 @@ def written():
         store.apply(key_slot(key), key, record, NOW_MS - 2000)
     store.get(key_slot(b"used"), b"used", NOW_MS)
     store.expire(NOW_MS + 30_000, 10)
-    return b"".join(StateWriter(DEPARTURE, store, lambda _slot: True, range(SLOTS)).pieces())
+    return b"".join(StateWriter(DEPARTURE, store, lambda _slot: True, range(SLOTS), states=states).pieces())
 
 
 def test_this_release_adds_only_a_block_that_earlier_ones_skip():
@@ -71,3 +72,13 @@ def test_the_header_of_cluster_version_10_adds_two_fields():
     header = replace(DEPARTURE, proofs=bytes([proof_of(COMPLETE, 3)]), gone=("n3",))
     assert (reader.finish().departure, reader.finish().problem) == (header, "")
     assert decode(encode(header)) == {**decode(encode(DEPARTURE)), "proofs": b"\x1d", "gone": ["n3"]}
+
+
+def test_cluster_version_11_adds_a_block_with_the_states_of_the_slots():
+    state = SlotState(IN_SYNC, 3, *[version_after(NOW_MS - age_ms) for age_ms in (3000, 2000, 1000)])
+    block = bytes.fromhex(GOLDEN.with_name("state_block_version_11.hex").read_text())
+    file = written(pack_states([(state, [7, SLOTS - 1])]))
+    assert (block[0], file.count(block), file.replace(block, b"")) == (6, 1, written())
+    reader = StateReader(lambda *_: True, lambda *_: None)
+    reader.feed(file)
+    assert (reader.finish().problem, unpack_states(reader.states)) == ("", {7: state, SLOTS - 1: state})

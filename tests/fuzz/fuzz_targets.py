@@ -48,6 +48,7 @@ from zephyr.protocol.keyring import Keyring
 from zephyr.protocol.limits import RING_RECORD_BYTES_MAX
 from zephyr.protocol.model import CLUSTER_VERSION_MAX, RING_VERSION_BYTES, Member, UpdateRequest
 from zephyr.protocol.operations import OPERATIONS, ForwardUpdate, UpdateOutcome
+from zephyr.protocol.slot_states import SlotState, pack_states, unpack_states
 from zephyr.protocol.tokens import parse_tokens
 from zephyr.redis.replies import Error, pack_reply
 from zephyr.resources.ledger import MemoryLedger
@@ -256,6 +257,8 @@ FRAMES = [
     HELLO,
     frames.encode_request(1, peer_wire.Operation.MANY, RING_VERSION, 100, ((1, (b"key",)), (2, (b"k", bytes(17))))),
     frames.encode_reply(1, 0, (None, True, 1.5, {"a": -1})),
+    frames.encode_request(2, peer_wire.Operation.CONFIRM, RING_VERSION, 100, ((b"key",), bytes(16), bytes(16))),
+    frames.encode_reply(2, 0, (b"\2", b"\x90")),
     frames.encode_goodbye("leaving"),
 ]
 
@@ -329,6 +332,18 @@ BLOCK_SEEDS = [msgpack.packb([[b"set", b"k", b"1"], [b"incr", b"k"]])]
 REPLY_SEEDS = [pack_reply(reply) for reply in (Error("ERR no"), [[b"a", -1, None, "OK", {b"f": b"v"}, Error("ERR")]])]
 
 
+def slot_states(data: bytes) -> bool:
+    try:
+        states = unpack_states(data)
+    except ValidationError:
+        return False
+    assert unpack_states(pack_states([(state, [slot]) for slot, state in states.items()])) == states
+    return True
+
+
+STATES = pack_states([(SlotState(standing, 3, *[bytes(range(16))] * 3), [standing, 300]) for standing in range(3)])
+
+
 def ring_record(data: bytes) -> bool:
     try:
         record = decode_record(data)
@@ -400,6 +415,7 @@ TARGETS = {
     "peer": FuzzTarget(peer, [b"".join(FRAMES), *(frame[peer_wire.LENGTH_BYTES :] for frame in FRAMES)], 256 << 10),
     "peer-block": FuzzTarget(forwarded_block, BLOCK_SEEDS, 64 << 10),
     "peer-replies": FuzzTarget(forwarded_replies, REPLY_SEEDS, 64 << 10),
+    "peer-states": FuzzTarget(slot_states, [STATES], 64 << 10),
     "peer-tls": FuzzTarget(peer_tls, client_hellos(), 64 << 10),
     "redis-commands": FuzzTarget(redis_commands, COMMAND_SEEDS, 64 << 10),
     "resp": FuzzTarget(resp, RESP_SEEDS, 60_000),

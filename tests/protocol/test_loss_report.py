@@ -39,10 +39,17 @@ def test_the_summary_says_when_with_which_nodes_and_how_much():
     assert f"with a, b, c, d, e and 2 more {AT}: 99% of" in report("abcdefg", SLOTS - 1).summary()
 
 
+def test_a_report_names_the_earliest_time_at_which_a_lost_member_was_last_heard():
+    found = [LossReport(NOW_MS, NOW_MS, ("a",), 1, 0, 0, heard_ms) for heard_ms in (0, NOW_MS - 5000, NOW_MS - 2000)]
+    [merged] = merge_reports(found, NOW_MS)
+    assert f"with a (last heard at 2023-11-14 22:13:15 UTC) {AT}: " in merged.summary()
+
+
 @st.composite
 def findings(draw):
     at_ms = NOW_MS - draw(st.integers(0, 8)) * INCIDENT_GAP_MS // 2
-    return LossReport(at_ms, at_ms, (draw(st.sampled_from("abc")),), *(draw(st.integers(0, 7)) for _ in range(3)))
+    slot_sets, heard_ms = [draw(st.integers(0, 7)) for _ in range(3)], draw(st.sampled_from([0, at_ms - 1, at_ms - 9]))
+    return LossReport(at_ms, at_ms, (draw(st.sampled_from("abc")),), *slot_sets, heard_ms)
 
 
 @given(st.lists(findings(), max_size=6), st.data())
@@ -66,7 +73,7 @@ def test_a_wrong_clock_cannot_pin_a_report():
 
 def test_the_largest_report_fits_its_limit():
     nodes = tuple(f"{number:064}" for number in range(MEMBERS_MAX))
-    largest = LossReport(NOW_MS, NOW_MS, nodes, *[slot_set(range(SLOTS))] * 3)
+    largest = LossReport(NOW_MS, NOW_MS, nodes, *[slot_set(range(SLOTS))] * 3, NOW_MS)
     assert len(pack_reports(merge_reports([largest, report("a", 1)], NOW_MS))) <= REPORT_BYTES_MAX
 
 
@@ -75,6 +82,7 @@ def test_the_largest_report_fits_its_limit():
     [
         [2, 1, [], [b""] * 3], [1, 1 << 60, [], [b""] * 3], [1, 1, ["\x1b[2J"], [b""] * 3],
         [1, 1, [], [bytes(SLOTS)] * 3], [1, 1], None,
+        [1, 1, [], [b""] * 3, -1], [1, 1, [], [b""] * 3, 1 << 60],
     ],
 )  # fmt: skip
 def test_a_malformed_report_is_refused(fields):
