@@ -23,7 +23,7 @@ def test_the_table_uses_each_word_and_has_one_row_for_each_event_of_a_state():
 
 
 def test_each_state_is_on_a_way_to_its_end():
-    ways = {"stopped": [*paths("running")], "used": [*paths("loaded")]}
+    ways = {"stopped": [*paths("running")], "used": [*paths("found")]}
     assert all(path[-1].following == end for end in ways for path in ways[end])
     assert {row.state for end in ways for path in ways[end] for row in path} == {row.state for row in RESTARTS}
 

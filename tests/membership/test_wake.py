@@ -1,4 +1,4 @@
-"""When a node that has woken from a long pause may propose a ring record again, and which values it drops."""
+"""When a node that has woken from a long pause may propose a ring record again."""
 
 from dataclasses import replace
 from itertools import product
@@ -8,10 +8,9 @@ import pytest
 
 from tests.support.membership.fake_sources import SETTINGS, Etcd, Gossip, at, ring
 from zephyr.membership.ownership import LongPause
-from zephyr.membership.progress import ProgressReport
 from zephyr.membership.startup_wait import AnnouncedWait
 from zephyr.membership.turns import ANSWER_S
-from zephyr.membership.wake import FIRST_ROUND_S, Drop, MissedWrites, WakeWait, drop_scope
+from zephyr.membership.wake import FIRST_ROUND_S, WakeWait
 from zephyr.ring.absence import Absence, MemberGeneration
 from zephyr.ring.record import Place, ReplicationConfig
 
@@ -160,146 +159,3 @@ def test_the_silent_voters_that_live_are_pinged_until_half_have_answered():
         wait.observe(FIVE, at(now_s))
         assert pinged(gossip, now_s) == expected
     assert gossip.progress.deadline() == inf
-
-
-# --- missed writes ------------------------------------------------------------------------------------------
-
-
-@pytest.mark.parametrize(
-    ("has_kept_place", "has_witness", "of_few_owners", "of_three_or_more"),
-    [
-        (True, True, "nothing", "slots of the removed"),
-        (True, False, "nothing", "all slots"),
-        (False, True, "nothing", "nothing"),
-        (False, False, "all slots", "all slots"),
-    ],
-)
-def test_a_node_drops_where_a_majority_can_have_written_without_it(
-    has_kept_place, has_witness, of_few_owners, of_three_or_more
-):
-    for owners in range(1, 6):
-        scope = drop_scope(owners_per_slot=owners, has_kept_place=has_kept_place, has_witness=has_witness)
-        assert scope == (of_few_owners if owners < 3 else of_three_or_more)
-
-
-def asking(record=FIVE):
-    gossip = Gossip(*record.ids[1:])
-    missed = MissedWrites("n1", gossip, gossip.progress)
-    missed.on_pause(PAUSE, record)
-    return missed, gossip
-
-
-def unanswered(record=FIVE, witness=None):
-    missed, gossip = asking(record)
-    if witness:
-        gossip.show(record, WOKE_S, witness)
-    missed.observe(record, at(AWAKE_S))
-    assert missed.state == "unanswered"
-    return missed, gossip
-
-
-def facts_of(missed):
-    return missed.state, missed.lacks_answers, missed.at_stake, missed.may_drop_all()
-
-
-def test_nothing_is_at_stake_without_a_pause():
-    gossip = Gossip("n2", "n3")
-    missed = MissedWrites("n1", gossip, gossip.progress)
-    missed.end_first_round()
-    missed.observe(THREE, at(AWAKE_S))
-    assert (facts_of(missed), missed.on_ring(numbered(6, "1"))) == (("closed", False, "nothing", False), None)
-
-
-@pytest.mark.parametrize("late_s", [0, 0.25])
-def test_no_ring_drops_anything_before_the_first_round_is_over(late_s):
-    missed, _ = asking()
-    missed.observe(None, at(AWAKE_S))
-    missed.observe(FIVE, at(AWAKE_S - 0.25))
-    assert (facts_of(missed), missed.on_ring(numbered(6, "1"))) == (("asking", True, "all slots", False), None)
-    missed.observe(FIVE, at(AWAKE_S + late_s))
-    assert facts_of(missed) == ("unanswered", True, "all slots", True)
-
-
-def test_the_answers_of_half_of_the_voters_close_the_matter_but_not_within_the_first_round():
-    missed, gossip = asking()
-    gossip.answer(WOKE_S, "n2", "n3")
-    missed.observe(FIVE, at(WOKE_S))
-    assert facts_of(missed) == ("asking", False, "nothing", False)
-    missed.observe(FIVE, at(AWAKE_S))
-    assert facts_of(missed) == ("closed", False, "nothing", False)
-
-
-def test_a_packet_that_is_no_ack_counts_only_after_the_first_round():
-    for heard_s, acked_s in product((AWAKE_S - 0.25, AWAKE_S), (WOKE_S - 0.25, WOKE_S)):
-        missed, gossip = unanswered(THREE)
-        gossip.change("n2", heard_s=heard_s, payload_s=acked_s)
-        assert (missed.on_ring(numbered(6, "12")) is None) == (heard_s == AWAKE_S or acked_s == WOKE_S)
-
-
-@pytest.mark.parametrize("other", ["n0", "n2"])
-def test_a_witness_uses_the_same_ring_and_waits_for_nobody_and_stays_one_until_the_next_pause(other):
-    record = numbered(5, "012345")
-    for number, misses_members in product((4, 5, 6), (False, True)):
-        gossip = Gossip("n0", "n1", "n2")
-        missed = MissedWrites("n1", gossip, gossip.progress)
-        missed.on_pause(PAUSE, record)
-        gossip.show(record, WOKE_S, "n1")
-        payload = ProgressReport(numbered(number, "012345").version, misses_members=misses_members).encode()
-        for shown in payload, payload, b"":
-            gossip.change(other, payload=shown, payload_s=WOKE_S)
-            missed.observe(record, at(AWAKE_S))
-            is_witness = (number, misses_members) == (5, False)
-            assert facts_of(missed)[2:] == (("slots of the removed", False) if is_witness else ("all slots", True))
-        missed.on_pause(PAUSE, record)
-        assert missed.at_stake == "all slots"
-
-
-def test_without_a_witness_the_first_removal_drops_all_values_from_before_the_end_of_the_pause():
-    missed, _ = unanswered()
-    assert [missed.on_ring(record) for record in (numbered(4, "1"), FIVE, numbered(6, "123456"))] == [None] * 3
-    assert missed.on_ring(numbered(7, "1234")) == Drop("all slots", {"n5"}, PAUSE.ended_unix_ms)
-    assert missed.state == "closed"
-
-
-def test_beside_a_witness_each_further_removal_drops_until_all_silent_voters_are_out():
-    missed, _ = unanswered(witness="n2")
-    for members, removed in ("1234", "5"), ("1234", ""), ("12345", ""), ("123", "45"), ("1", "345"):
-        assert missed.state == "unanswered"
-        expected = Drop("slots of the removed", {f"n{digit}" for digit in removed}, PAUSE.ended_unix_ms)
-        assert missed.on_ring(numbered(6, members)) == (expected if removed else None)
-    assert missed.state == "closed"
-
-
-def test_a_node_that_is_in_each_majority_drops_nothing():
-    missed, _ = unanswered(numbered(5, "123", replicas=2))
-    assert facts_of(missed) == ("unanswered", True, "nothing", False)
-    for members, state in ("12", "unanswered"), ("1", "closed"):
-        assert (missed.on_ring(numbered(6, members, replicas=2)), missed.state) == (None, state)
-
-
-@pytest.mark.parametrize("is_asking", [True, False])
-def test_a_record_changes_whom_the_node_asks_if_it_is_from_the_pause_or_removes_the_node(is_asking):
-    for members in "1267", "267":
-        missed, gossip = asking() if is_asking else unanswered()
-        for node_id in "n6", "n7":
-            gossip.says(node_id, "alive", heard_s=AWAKE_S)
-        missed.observe(numbered(6, members), at(AWAKE_S))
-        assert missed.state == ("closed" if is_asking or members == "267" else "unanswered")
-
-
-def test_a_node_that_was_removed_in_its_pause_drops_for_a_later_removal_of_those_it_asks():
-    missed, _ = asking()
-    missed.observe(numbered(6, "234"), at(AWAKE_S))
-    missed.observe(numbered(7, "23"), at(AWAKE_S))
-    assert missed.on_ring(numbered(7, "23")).removed == {"n4"}
-
-
-@pytest.mark.parametrize("pauses_again", [False, True])
-def test_the_stake_depends_on_the_place_and_the_most_owners_before_and_after_the_pause(pauses_again):
-    for before, after, own_since in product((2, 3), (2, 3), (1, 2, 6)):
-        missed, _ = asking(numbered(5, "123", replicas=before))
-        newest = numbered(6, "123", replicas=after, own_since=own_since)
-        missed.observe(newest, at(AWAKE_S))
-        if pauses_again:
-            missed.on_pause(PAUSE, newest)
-        assert missed.at_stake == ("nothing" if (before, after, own_since) == (2, 2, 2) else "all slots")

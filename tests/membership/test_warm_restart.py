@@ -79,7 +79,6 @@ def test_an_absence_that_does_not_fit_its_record_is_damage(fields):
     [
         ({"node_id": "n2"}, "'n2' saved it"),
         ({"cluster_id": "f" * 16}, "from cluster id"),
-        ({"saved_unix_ms": NOW.unix_ms - 3_601_000}, "--tombstone-grace"),
         ({"saved_unix_ms": NOW.unix_ms + 61_000}, "in the future"),
         ({"record": b"\xff"}, "cannot be read"),
     ],
@@ -89,6 +88,13 @@ def test_a_file_in_doubt_is_refused_and_brings_no_record(changes, reason):
     assert warm_restart.validity.kind == "refused"
     assert reason in warm_restart.validity.reason
     assert warm_restart.full_stop is None
+
+
+def test_only_a_file_that_is_not_current_ages():
+    old, later_stop = replace(FILE, saved_unix_ms=NOW.unix_ms - 3_601_000), stopped(ring(), epoch=8)
+    assert found(old, STOPPED).validity.kind == "full"
+    assert found(old, later_stop).validity.kind == "refused"
+    assert "--tombstone-grace" in found(old, later_stop).validity.reason
 
 
 def test_a_file_votes_only_in_the_full_stop_that_it_comes_from():

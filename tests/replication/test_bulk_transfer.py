@@ -52,7 +52,7 @@ def fetch(receiver: StoreNode, source: StoreNode, ranges=None, between=lambda: N
     transfer.slots.update(dict.fromkeys(ranges or source.store.occupied_slots()))
     traffic = Counter()
     while transfer.slots:
-        operation, arguments = call_of(transfer.request())
+        operation, arguments = call_of(transfer.request(b""))
         between()
         status, payload = source.serve(SendPeer(source.id, 1, operation, arguments, 0))
         count(traffic, operation, payload)
@@ -186,11 +186,12 @@ def test_a_new_owner_takes_each_slot_from_one_source_and_spreads_them():
     owners = {"n1": holding(KEYS), "n2": StoreNode("n2")}
     fetch(owners["n2"], owners["n1"])
     new, traffic = StoreNode("n3"), {node_id: Counter() for node_id in owners}
-    for owner in (*owners.values(), new):
-        owner.rebalancing.ring_changed(ring("n1", "n2", "n3"), bytes(16), NOW)
+    new.rebalancing.ring_changed(ring("n1", "n2", "n3"), bytes(16), NOW)
+    for owner in owners.values():
+        owner.rebalancing.rings = new.rebalancing.rings  # As if everything had been fetched.
     for step in range(100):
-        for call in new.rebalancing.poll(owners, at(9 + step / 10)):
-            status, payload = owners[call.node_id].serve(call)
+        for call in new.poll(owners, at(9 + step / 10)):
+            status, payload = owners[call.node_id].serve(call, at(9 + step / 10))
             count(traffic[call.node_id], call.operation, payload)
             new.transfers.calls.on_answered(PeerAnswered(call.call_id, status, payload), at(9 + step / 10))
     assert new.rebalancing.is_done
@@ -237,7 +238,7 @@ def test_a_malformed_page_changes_nothing(page):
     receiver = StoreNode("n1")
     transfer = Transfer(receiver.transfers, lambda _slot: True, is_needed=True)
     transfer.slots[SLOT] = None
-    transfer.request()
+    transfer.request(b"")
     with pytest.raises(ValidationError):
         transfer.take(PeerAnswered(1, Status.OK, page.encode()), NOW)
     assert (receiver.store.items, transfer.complete()) == (0, [])
@@ -248,13 +249,13 @@ def test_a_malformed_page_changes_nothing(page):
 )
 def test_a_malformed_request_is_refused(ranges):
     with pytest.raises(ValidationError):
-        StoreNode("n1").rebalancing.serve_ranges(PullRanges(ranges, b"", has_room=True, lists_all=False))
+        StoreNode("n1").rebalancing.serve_ranges(PullRanges(ranges, b"", has_room=True, lists_all=False), at(1))
 
 
 def first_page(receiver: StoreNode, source: StoreNode, ranges) -> tuple[PullRanges, RangePage]:
     transfer = Transfer(receiver.transfers, lambda _slot: True, is_needed=True)
     transfer.slots = dict.fromkeys(ranges)
-    request = transfer.request(wants_grades=True)
+    request = transfer.request(b"", wants_grades=True)
     return request, serve_ranges(source.store, request, b"", lambda _slot: True)
 
 

@@ -10,7 +10,8 @@ from zephyr.protocol.events import PeerAnswered
 from zephyr.protocol.operations import CompareTree
 from zephyr.protocol.peer import Operation, Status
 from zephyr.replication import pacing
-from zephyr.replication.repair.anti_entropy import ROUND_S, SPARE_ENTRIES, AntiEntropy
+from zephyr.replication.closing import INTERVAL_MAX_S
+from zephyr.replication.repair.anti_entropy import SPARE_ENTRIES, AntiEntropy
 from zephyr.replication.repair.merkle import DIVIDED_MAX, FULL_PAGE_PAUSE_S, PAUSE_S, ROOT
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import record_version
@@ -30,10 +31,8 @@ class Pair:
             for node_id, side in self.sides.items()
         }
         for side in self.sides.values():
-            side.rebalancing.ring, side.rebalancing.rings = (
-                self.ring,
-                (self.ring,),
-            )  # As if everything had been fetched.
+            side.rebalancing.ring = side.rebalancing.holding_ring = self.ring  # As if everything had been fetched.
+            side.rebalancing.rings = (self.ring,)
         self.write(keys)
         self.calls: list[tuple[float, str, Operation]] = []
         self.rounds = 0
@@ -55,7 +54,7 @@ class Pair:
         """Run the next round, and return the number of slots that it listed."""
         self.rounds, self.calls = self.rounds + 1, []
         before = sum(machine.counts["different"] for machine in self.machines.values())
-        self.run(self.rounds * (ROUND_S + 1), self.rounds * (ROUND_S + 1) + ROUND_S - 1)
+        self.run(self.rounds * (INTERVAL_MAX_S + 1), self.rounds * (INTERVAL_MAX_S + 1) + INTERVAL_MAX_S - 1)
         return sum(machine.counts["different"] for machine in self.machines.values()) - before
 
     def run(self, begin_s: float, end_s: float) -> None:
@@ -65,17 +64,17 @@ class Pair:
             for node_id, machine in self.machines.items():
                 for call in machine.poll({"n1": True, "n2": True}, at(second)):
                     self.calls.append((second, call.node_id, call.operation))
-                    status, payload = self.serve(call)
+                    status, payload = self.serve(call, at(second))
                     machine._rebalancing.transfers.calls.on_answered(
                         PeerAnswered(call.call_id, status, payload), at(second)
                     )
                     assert node_id != call.node_id
             second += 0.05
 
-    def serve(self, call):
+    def serve(self, call, now):
         if call.operation == Operation.COMPARE_TREE:
-            return Status.OK, self.machines[call.node_id].serve_tree(CompareTree.decode(call.arguments)).encode()
-        return self.sides[call.node_id].serve(call)
+            return Status.OK, self.machines[call.node_id].serve_tree(CompareTree.decode(call.arguments), now).encode()
+        return self.sides[call.node_id].serve(call, now)
 
     def digests(self) -> list[int]:
         """Return the digests of all slots of both."""
@@ -87,9 +86,9 @@ def test_each_owner_gets_what_it_lacks_within_a_round():
     pair = Pair()
     pair.sides["n1"].put(KEYS[0], b"newer", second=5)
     pair.sides["n2"].put(KEYS[1], None, second=5)
-    pair.run(0, ROUND_S - 1)
+    pair.run(0, INTERVAL_MAX_S - 1)
     assert pair.calls == [], "the first round has time"
-    pair.run(ROUND_S, 2 * ROUND_S - 1)
+    pair.run(INTERVAL_MAX_S, 2 * INTERVAL_MAX_S - 1)
     one, other = pair.digests()
     assert one == other
     assert pair.sides["n2"].value(KEYS[0]) == b"newer"
@@ -115,7 +114,7 @@ def test_a_member_that_was_out_of_reach_is_compared_with_at_once():
 def test_nothing_is_compared_while_a_node_fetches_its_slots():
     pair = Pair()
     pair.sides["n2"].rebalancing.ring_changed(ring("n1", "n2"), bytes(16), at(1))
-    assert pair.machines["n2"].serve_tree(CompareTree("n1", (ROOT,))).status == Status.UNCONFIRMED
+    assert pair.machines["n2"].serve_tree(CompareTree("n1", (ROOT,)), at(0)).status == Status.UNCONFIRMED
     assert pair.machines["n2"].deadline() == float("inf")
 
 
@@ -123,18 +122,18 @@ def test_nothing_is_compared_while_a_node_fetches_its_slots():
 def test_a_member_that_gives_no_answer_is_left_for_the_next_round(has_failed):
     pair = Pair()
     machine, living = pair.machines["n1"], {"n2": True}
-    [call] = machine.poll(living, at(ROUND_S))
+    [call] = machine.poll(living, at(INTERVAL_MAX_S))
     if has_failed:
-        machine._rebalancing.transfers.calls.on_answered(PeerAnswered(call.call_id), at(ROUND_S + 1))
-    assert machine.poll(living, at(ROUND_S + pacing.ANTI_ENTROPY.timeout_s)) == []
-    assert machine.deadline() == 2 * ROUND_S
-    assert len(machine.poll(living, at(2 * ROUND_S))) == 1
+        machine._rebalancing.transfers.calls.on_answered(PeerAnswered(call.call_id), at(INTERVAL_MAX_S + 1))
+    assert machine.poll(living, at(INTERVAL_MAX_S + pacing.ANTI_ENTROPY.timeout_s)) == []
+    assert machine.deadline() == 2 * INTERVAL_MAX_S
+    assert len(machine.poll(living, at(2 * INTERVAL_MAX_S))) == 1
 
 
 @pytest.mark.parametrize("arguments", [(), ("n1",), ("n1", ROOT), (b"n1", (ROOT,))])
 def test_a_question_of_another_form_is_refused(arguments):
     with pytest.raises(ValidationError):
-        Pair([]).machines["n2"].serve_tree(CompareTree.decode(arguments))
+        Pair([]).machines["n2"].serve_tree(CompareTree.decode(arguments), at(0))
 
 
 # --- the Merkle tree ----------------------------------------------------------------------------------
@@ -153,7 +152,7 @@ def test_one_difference_in_a_large_slot_costs_one_small_listing(monkeypatch):
     pair, listed = Pair(TAGGED), []
     pair.sides["n1"].put(TAGGED[7], None, second=5)
     serve = pair.serve
-    monkeypatch.setattr(pair, "serve", lambda call: listed.append(reply := serve(call)) or reply)
+    monkeypatch.setattr(pair, "serve", lambda *call: listed.append(reply := serve(*call)) or reply)
     pair.round()
     assert pair.sides["n2"].value(TAGGED[7]) is None
     assert len(repr(listed)) < 20 * len(TAGGED), "less than the versions of the slot"
@@ -195,7 +194,9 @@ def test_full_pages_that_bring_nothing_are_followed_by_long_pauses():
     pair = Pair(TAGGED)
     for key in TAGGED[:200]:
         pair.sides["n2"].put(key, b"newer", second=1)
-    pair.machines["n1"] = AntiEntropy("n1", pair.sides["n1"].transfers, pair.sides["n1"].rebalancing, at(10 * ROUND_S))
+    pair.machines["n1"] = AntiEntropy(
+        "n1", pair.sides["n1"].transfers, pair.sides["n1"].rebalancing, at(10 * INTERVAL_MAX_S)
+    )
     pair.round()
     moments = [second for second, _, operation in pair.calls if operation == Operation.PULL_RANGES]
     assert min(later - earlier for earlier, later in itertools.pairwise(moments)) > FULL_PAGE_PAUSE_S / 2
@@ -213,7 +214,7 @@ def test_a_value_that_a_ghost_has_removed_at_one_owner_goes_at_the_other():
 def test_a_record_from_a_clock_that_is_ahead_is_fetched_when_its_time_has_come():
     pair = Pair()
     pair.fill()
-    pair.sides["n1"].put(KEYS[0], b"newer", second=2 * ROUND_S)
+    pair.sides["n1"].put(KEYS[0], b"newer", second=2 * INTERVAL_MAX_S)
     pair.round()
     assert pair.sides["n2"].value(KEYS[0]) == b"value"
     pair.round()
@@ -226,10 +227,10 @@ def test_an_old_value_goes_if_the_newer_one_is_evicted_between_its_listing_and_i
     pair.sides["n1"].put(KEYS[0], b"newer", second=5)
     serve = pair.serve
 
-    def evict_and_serve(call):
+    def evict_and_serve(call, now):
         if call.operation == Operation.FETCH:
             pair.evict("n1", KEYS[:1])
-        return serve(call)
+        return serve(call, now)
 
     pair.serve = evict_and_serve
     pair.round()
@@ -260,18 +261,18 @@ def test_a_store_with_room_lists_little_in_vain_and_gives_each_slot_its_turn(mon
 @pytest.mark.parametrize("nodes", [(), (-1,), (-3 * 16384,), (-(1 << 62),), (1 << 63,), (1 << 46,), ("1",), (0,) * 129])
 def test_a_node_that_the_tree_does_not_have_is_refused(nodes):
     with pytest.raises(ValidationError):
-        Pair([]).machines["n2"].serve_tree(CompareTree.decode(("n1", nodes)))
+        Pair([]).machines["n2"].serve_tree(CompareTree.decode(("n1", nodes)), at(0))
 
 
 @pytest.mark.parametrize(("nodes", "count"), [((ROOT,) * 9, 1), ((5,) * 9, DIVIDED_MAX), ((-4,) * 9, 9)])
 def test_a_reply_ends_after_a_slice_of_work(nodes, count):
-    assert len(Pair([]).machines["n2"].serve_tree(CompareTree("n1", nodes)).children) == count
+    assert len(Pair([]).machines["n2"].serve_tree(CompareTree("n1", nodes), at(0)).children) == count
 
 
 @pytest.mark.parametrize("payload", [(), ((),), ((b"x",),), ((b"", b""),)])
 def test_a_malformed_reply_ends_the_comparison_until_the_next_round(payload):
     machine, living = Pair().machines["n1"], {"n2": True}
-    [call] = machine.poll(living, at(ROUND_S))
-    machine._rebalancing.transfers.calls.on_answered(PeerAnswered(call.call_id, Status.OK, payload), at(ROUND_S))
-    assert machine.poll(living, at(ROUND_S + 1)) == []
+    [call] = machine.poll(living, at(INTERVAL_MAX_S))
+    machine._rebalancing.transfers.calls.on_answered(PeerAnswered(call.call_id, Status.OK, payload), at(INTERVAL_MAX_S))
+    assert machine.poll(living, at(INTERVAL_MAX_S + 1)) == []
     assert machine.counts == {"same": 0, "different": 0}

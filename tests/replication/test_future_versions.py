@@ -36,8 +36,8 @@ class Restart:
         rebalancing = self.new.rebalancing
         while self.second < until_s and not rebalancing.is_done:
             self.second += 0.01
-            for call in rebalancing.poll(self.nodes, at(self.second)):
-                answer = PeerAnswered(call.call_id, *self.nodes[call.node_id].serve(call))
+            for call in self.new.poll(self.nodes, at(self.second)):
+                answer = PeerAnswered(call.call_id, *self.nodes[call.node_id].serve(call, at(self.second)))
                 self.new.transfers.calls.on_answered(answer, at(self.second))
         return rebalancing.is_done
 
@@ -77,7 +77,6 @@ def test_a_clock_that_stays_behind_holds_nothing_up_for_long_and_the_slot_is_rep
 def test_a_record_from_one_wrong_clock_is_no_loss_if_the_other_sources_have_every_write():
     cluster = Restart("n1", "n2", "n3")
     cluster.new.rebalancing.resume([SLOT])
-    cluster.new.rebalancing.audit.copies.follow_file(is_intact=True)
     cluster.nodes["n2"].put(KEY, b"value", 3600)
     assert cluster.fetch(3 + CLOCK_WAIT_S)
     assert cluster.reported() == []

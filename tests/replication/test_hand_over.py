@@ -32,9 +32,9 @@ class Shrinking:
         """Let n1 work. `refusal` is the status with which n3 replies to everything."""
         for _ in range(int(seconds * 10)):
             self.second += 0.1
-            for call in self.node.poll(living, at(self.second)):
+            for call in self.sides["n1"].poll(living, at(self.second)):
                 is_refused = refusal is not None and call.node_id == "n3"
-                reply = (refusal, ()) if is_refused else self.sides[call.node_id].serve(call)
+                reply = (refusal, ()) if is_refused else self.sides[call.node_id].serve(call, at(self.second))
                 self.node.transfers.calls.on_answered(PeerAnswered(call.call_id, *reply), at(self.second))
             assert self.node.is_in_sync(key_slot(KEYS[0]))
 

@@ -16,8 +16,7 @@ from zephyr.protocol.peer import Operation, Status
 from zephyr.replication import pacing
 from zephyr.replication.repair.hints import HintedHandoff
 from zephyr.ring.slots import key_slot
-from zephyr.store.forgotten import ForgottenGhosts
-from zephyr.store.record import HybridLogicalClock, pack_record, record_version
+from zephyr.store.record import HybridLogicalClock, pack_record
 
 IDS = ("n1", "n2", "n3", "n4")
 LEFT = ("n1", "n3", "n4")
@@ -28,9 +27,7 @@ def record(second: float, value: bytes = b"v", **more: object) -> bytes:
 
 
 def bounded(in_all: int, of_target: int, **settings: object) -> HintedHandoff:
-    hints = HintedHandoff(
-        node_context(Settings(id="n1", **settings)), lambda *_: None, lambda _growth: None, ForgottenGhosts().may_hide
-    )
+    hints = HintedHandoff(node_context(Settings(id="n1", **settings)), lambda *_: None, lambda _growth: None)
     hints._bytes_max, hints._bytes_of_target_max = in_all, of_target
     return hints
 
@@ -41,16 +38,11 @@ def taken():
 
 
 @pytest.fixture
-def forgotten():
-    return ForgottenGhosts()
-
-
-@pytest.fixture
-def hints(taken, forgotten):
+def hints(taken):
     def take(key, content, _now):
         taken.append((key, content))
 
-    return HintedHandoff(node_context(Settings(id="n1")), take, lambda _growth: None, forgotten.may_hide)
+    return HintedHandoff(node_context(Settings(id="n1")), take, lambda _growth: None)
 
 
 def answer(call, statuses):
@@ -68,19 +60,6 @@ def test_the_newest_of_a_key_is_kept_and_sent_as_a_repair(hints):
     hints._calls.on_answered(answer(call, [Status.OK]), at(5.2))
     assert (hints.counts["delivered"], hints.pending, hints.pending_bytes) == (1, 0, 0)
     hints.check_invariants()
-
-
-def test_a_value_that_is_older_than_a_forgotten_version_only_removes_older_ones(hints, forgotten):
-    kept = {b"old": record(1), b"deleted": record(1, b"", tombstone=True), b"new": record(3)}
-    for key, content in kept.items():
-        hints.keep("n2", key, content, 1.0)
-    forgotten.add(bytes(8) + record_version(record(2)), 0)
-    [call] = hints.poll(ring(*IDS), {"n2": True}, at(5))
-    assert call.arguments == (
-        (Operation.DROP, (b"old", record_version(record(1)))),
-        call_of(RepairRecord(b"deleted", kept[b"deleted"], is_hint=True)),
-        call_of(RepairRecord(b"new", kept[b"new"], is_hint=True)),
-    )
 
 
 def test_a_peer_that_cannot_be_reached_is_sent_nothing(hints):

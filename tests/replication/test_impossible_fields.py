@@ -54,7 +54,7 @@ def test_a_full_node_keeps_no_ghost_of_a_listed_version_that_it_would_refuse(ver
         side.put(b"%d" % number, bytes(4000))
     transfer = Transfer(side.transfers, lambda _: True, is_needed=version == VERSION_ZERO)
     transfer.slots[slot] = None
-    transfer.request()
+    transfer.request(b"")
     page = RangePage(pack_page([SlotPart(slot, {b"key": version})]), 1, RING_ONE)
     assert transfer.take(PeerAnswered(1, OK, page.encode()), at(1))
     assert side.store.ghost(slot, b"key") is None

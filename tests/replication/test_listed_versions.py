@@ -12,21 +12,16 @@ from tests.support.replication.replicas import (
     completed,
     found,
     record_at,
-    ring,
     sends,
     version_found,
 )
 from zephyr.protocol.events import PeerAnswered, SendPeer
 from zephyr.protocol.limits import PULL_PAGE_BYTES_MAX, PULL_PAGE_KEYS_MAX
 from zephyr.protocol.model import UNANSWERED, ReadRequest
-from zephyr.protocol.operations import Fetch, FetchPage, RepairRecord, Vouch, call_of
-from zephyr.protocol.pages import GHOST, SlotPart, pack_page
+from zephyr.protocol.operations import Fetch, FetchPage, RepairRecord, call_of
 from zephyr.protocol.peer import Status
 from zephyr.redis.requests import update_for
 from zephyr.replication.large.fetcher import DENIALS_MAX
-from zephyr.replication.repair import saved_pages
-from zephyr.replication.repair.restore import Restore
-from zephyr.replication.repair.restore_evidence import give_evidence
 from zephyr.replication.repair.transfer import Transfer
 from zephyr.ring.slots import key_slot
 from zephyr.store.large.head import without_change
@@ -37,6 +32,10 @@ SLOT = key_slot(KEY)
 OLD, BETWEEN, NEW = record_at(0, b"old"), record_at(1, b"between"), record_at(2, b"new")
 EXPIRING = pack_record(record_version(NEW), b"new", expires_unix_ms=UNIX_MS + 5000)
 TOMBSTONE = pack_record(record_version(NEW), b"", tombstone=True)
+
+
+def is_outdated(store, record):
+    return record_version(record) < record_version(store.stored(SLOT, KEY) or store.mark(SLOT, KEY))
 
 
 def pass_a_day(store):
@@ -81,10 +80,10 @@ class Listing:
         self.transfer = Transfer(self.receiver.transfers, self.owned.__contains__, is_needed=is_needed)
         self.transfer.slots[SLOT] = None
         assert not self.step()
-        assert isinstance(self.transfer.request(), Fetch)
+        assert isinstance(self.transfer.request(b""), Fetch)
 
     def step(self, second=9):
-        answer = self.source.serve(SendPeer("n2", 1, *call_of(self.transfer.request()), 0))
+        answer = self.source.serve(SendPeer("n2", 1, *call_of(self.transfer.request(b"")), 0))
         return self.transfer.take(PeerAnswered(1, *answer), at(second))
 
     def copy_from_another_source(self, record):
@@ -102,7 +101,7 @@ def test_a_listed_version_removes_the_older_value_and_still_admits_its_own_recor
     change(listing.source.store)
     assert listing.step()
     assert listing.store.stored(SLOT, KEY) is None
-    assert listing.store.is_outdated(SLOT, KEY, BETWEEN)
+    assert is_outdated(listing.store, BETWEEN)
     assert listing.store.refused == listing.receiver.transfers.left_out == 0, "the audit would suspect a loss"
     listing.copy_from_another_source(listed)
     assert listing.store.stored(SLOT, KEY) == listed
@@ -167,8 +166,8 @@ def test_a_record_that_is_too_far_ahead_leaves_only_the_listed_version(is_needed
     listing = Listing({KEY: NEW}, {KEY: OLD}, is_needed=is_needed)
     listing.source.take(KEY, record_at(3600))
     assert listing.step()
-    assert listing.store.is_outdated(SLOT, KEY, BETWEEN)
-    assert not listing.store.is_outdated(SLOT, KEY, NEW)
+    assert is_outdated(listing.store, BETWEEN)
+    assert not is_outdated(listing.store, NEW)
 
 
 def test_a_write_that_a_promise_keeps_out_does_not_remove_the_base_of_that_round():
@@ -199,7 +198,7 @@ def test_a_read_returns_nothing_older_than_a_version_that_it_has_seen(fate):
     record, mark = peer.store.current(SLOT, KEY, at(9).unix_ms)
     outcome = completed(coordinator.replied(fetch.call_id, Status.OK, found(record, mark=mark), at(9)))
     assert (outcome.failure, outcome.record) == (None, None)
-    assert coordinator.store.is_outdated(SLOT, KEY, BETWEEN)
+    assert is_outdated(coordinator.store, BETWEEN)
 
 
 @pytest.mark.parametrize("answer", [(UNANSWERED, ("lost",)), (Status.OK, found(None, is_in_sync=False))])
@@ -217,75 +216,7 @@ def test_an_owner_that_is_too_small_for_its_read_repair_keeps_the_version(writte
     [question] = sends(coordinator.begin(ReadRequest(KEY), at(9)).effects)
     [fetch] = sends(coordinator.replied(question.call_id, Status.OK, version_found(large), at(9)))
     assert completed(coordinator.replied(fetch.call_id, Status.OK, found(large), at(9))).record == large
-    assert coordinator.store.is_outdated(SLOT, KEY, BETWEEN)
-
-
-# --- state files, whose check learns of newer versions before they are fetched ------------------------
-
-
-def restored(*records_of_others):
-    return checked(*records_of_others)[0]
-
-
-def checked(*records_of_others, stop=""):
-    """Let a node check its saved value against owners with these records. None is absent."""
-    node = StoreNode("n1")
-    others = {node_id: record for node_id, record in zip(("n2", "n3"), records_of_others, strict=True) if record}
-    node.rebalancing.ring_changed(ring("n1", "n2", "n3"), RING_ONE, at(9))
-    restore = Restore(node.transfers, node.rebalancing)
-    if stop:
-        restore.pages.list_versions()
-    restore.pages.keep(pack_page([SlotPart(SLOT, {KEY: BETWEEN}, [])]), 1)
-    restore.begin(stop, 2 if stop else 0)
-    for call in restore.poll(others, at(9)):
-        other = StoreNode(call.node_id)
-        other.take(KEY, others[call.node_id])
-        reply = give_evidence(Vouch.decode(call.arguments), other.store, lambda _slot: True, None, at(9).unix_ms)
-        node.transfers.calls.on_answered(PeerAnswered(call.call_id, Status.OK, reply.encode()), at(9))
-    assert restore.outdated == 1
-    return node.store, restore
-
-
-@pytest.mark.parametrize("newer", [NEW, EXPIRING, TOMBSTONE], ids=["overwritten", "expired", "deleted"])
-@pytest.mark.parametrize("third", [OLD, None], ids=["stale", "absent"])
-def test_an_outdated_saved_value_still_keeps_out_the_one_that_it_has_overwritten(newer, third):
-    store = restored(newer, third)
-    assert store.is_outdated(SLOT, KEY, OLD)
-    assert not store.is_outdated(SLOT, KEY, BETWEEN)
-
-
-def test_a_saved_value_leaves_no_ghost_if_all_other_owners_know_a_newer_one():
-    assert restored(NEW, NEW).ghosts == 0
-
-
-def saved_again(restore):
-    return [found for part in restore.halt().of(SLOT) for found in part.entries.values()]
-
-
-@pytest.mark.parametrize(
-    ("third", "stop", "again"), [(OLD, "stop", [BETWEEN]), (None, "stop", [BETWEEN]), (NEW, "stop", []), (OLD, "", [])]
-)
-def test_after_a_full_stop_a_value_is_saved_again_while_only_some_owners_have_the_newer_one(third, stop, again):
-    store, restore = checked(NEW, third, stop=stop)
-    assert store.stored(SLOT, KEY) is None
-    assert saved_again(restore) == again
-
-
-@pytest.mark.parametrize("end", ["fetched", "fetched and forgotten", "deleted", "in sync", "no room"])
-def test_such_a_value_is_given_up(end, monkeypatch):
-    if end == "no room":
-        monkeypatch.setattr(saved_pages, "SUPERSEDED_SHARE_MAX", 0)
-    store, restore = checked(NEW, OLD, stop="stop")
-    if end == "fetched":
-        store.apply(SLOT, KEY, NEW, UNIX_MS)
-    elif end == "fetched and forgotten":
-        store.forgotten.add(bytes(GHOST.size - len(record_version(NEW))) + record_version(NEW), SLOT)
-    elif end == "deleted":
-        restore.pages.keys.note_write(KEY, record_version(TOMBSTONE))
-    elif end == "in sync":
-        restore.abandon()
-        assert store.memory.restored_bytes == 0
-    assert saved_again(restore) == []
+    assert is_outdated(coordinator.store, BETWEEN)
 
 
 # --- hints and large collections, whose versions come with their records ------------------------------
@@ -299,7 +230,7 @@ def test_a_delivered_hint_leaves_its_version_without_a_value(hint):
     target.store.apply(SLOT, KEY, OLD, UNIX_MS)
     target.replica.serve_repair(RepairRecord(KEY, hint, is_hint=True), RING_ONE, at(9))
     pass_a_day(target.store)
-    assert target.store.is_outdated(SLOT, KEY, BETWEEN)
+    assert is_outdated(target.store, BETWEEN)
 
 
 def test_a_head_whose_body_is_gone_before_its_fetch_leaves_its_version():
@@ -313,4 +244,4 @@ def test_a_head_whose_body_is_gone_before_its_fetch_leaves_its_version():
         for call in sends(owner.end_turn(now)):
             owner.replied(call.call_id, Status.NO_BODY, (), now)
     assert owner.body_fetcher.lost == 1
-    assert owner.store.is_outdated(SLOT, KEY, BETWEEN)
+    assert is_outdated(owner.store, BETWEEN)

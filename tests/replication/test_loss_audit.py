@@ -14,12 +14,13 @@ def without(node_id):
 
 
 def findings_after_a_full_stop(owner):
-    """Stop n1 and n2, and start them again with files that have the same proofs."""
+    """Stop n1 and n2, and start them again with thinned files that have the same proofs."""
     stop, proofs = full_stop(owner.record), owner.copies.for_file([SLOT])
     owner.follow(stop)
     assert owner.findings == []
     restarted = Owner(stop, is_complete=False)
-    restarted.load(proofs, is_intact=False)
+    restarted.load(proofs)
+    restarted.copies.thin_file(SLOT)
     restarted.audit.former_holders.recall(owner.audit.former_holders.gone)
     return restarted.judge(n2=restarted.copies.proof(SLOT))
 

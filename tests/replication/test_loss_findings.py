@@ -163,15 +163,9 @@ def test_what_a_source_says_of_a_slot_that_is_not_open_is_ignored():
     assert owner.findings == [(("n1", "n2"), "lost")]
 
 
-@pytest.mark.parametrize(
-    ("is_saved", "sent", "grade"),
-    [(False, EMPTY, EMPTY), (False, SAVED, EMPTY), (False, PARTIAL, PARTIAL), (False, COMPLETE, PARTIAL),
-     (True, EMPTY, SAVED), (True, SAVED, THINNED)],
-)  # fmt: skip
-def test_an_unconfirmed_file_brings_data_only_together_with_another(is_saved, sent, grade):
+@pytest.mark.parametrize(("sent", "grade"), [(EMPTY, EMPTY), (SAVED, EMPTY), (PARTIAL, PARTIAL), (COMPLETE, PARTIAL)])
+def test_neither_an_empty_source_nor_an_unconfirmed_file_brings_data(sent, grade):
     owner = Owner(THREE, is_complete=False)
-    if is_saved:
-        owner.load(b"", is_intact=False)
     owner.fetch(n2=proof_of(sent, 3))
     assert owner.copies.grade(SLOT) == grade
 
@@ -260,7 +254,7 @@ def test_a_whole_copy_of_each_owner_in_a_smaller_ring_does_not_speak_for_those_t
     owner.audit.former_holders.recall(["n2", "n3"])
     assert owner.judge() == [(("n2", "n3"), "at-risk")]
     owner.copies.forget([SLOT])
-    owner.node.rebalancing.forget_resumed([SLOT])
+    owner.node.rebalancing.resumed.clear()
     owner.audit.log.reports = ()
     assert owner.judge() == [(("n1",), "lost")], "that loss is settled"
 
@@ -409,15 +403,10 @@ def test_findings_with_the_same_cause_are_one_report_however_long_healing_takes(
     ]
 
 
-def test_a_drop_reports_the_slots_that_had_data_and_makes_none_complete_that_was_not():
+def test_a_dropped_value_that_a_lost_owner_may_have_had_puts_its_slot_at_risk():
     owner = Owner(THREE)
-    owner.audit.report_drop([2], frozenset(["n2"]), at(1))
-    assert owner.findings == []
-    owner.copies.receive([1], (), at(0).unix_ms)
-    owner.audit.report_drop([0, 1, 2], frozenset(["n2"]), at(1))
-    owner.audit.correct_reports(at(1))
-    assert [(report.nodes, report.lost) for report in owner.audit.log.reports] == [(("n2",), slot_set([0, 1]))]
-    assert [owner.copies.grade(slot) for slot in range(3)] == [COMPLETE, EMPTY, EMPTY]
+    owner.audit.report_unconfirmed([owner.slot], {"n2"}, at(1))
+    assert owner.findings == [(("n2",), "at-risk")]
 
 
 def test_a_node_that_still_has_a_slot_corrects_the_report_of_its_loss():

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from tests.support.replication.replicas import ring
 from zephyr.config import SLOTS
 from zephyr.protocol.loss_report import LossReport, slot_set
-from zephyr.replication.loss.grades import COMPLETE, EMPTY, PARTIAL, SAVED, THINNED, THINNING, proof_of
+from zephyr.replication.loss.grades import COMPLETE, EMPTY, PARTIAL, THINNED, THINNING, proof_of
 from zephyr.replication.loss.own_copies import OwnCopies
 
 SLOT, OTHER, LAST = 1, 2, SLOTS - 1
@@ -47,14 +47,13 @@ def test_data_makes_a_copy_partial_and_only_a_result_makes_it_complete(copies):
     assert (copies.grade(LAST), copies.is_audited(LAST)) == (THINNED, False)
 
 
-def test_a_file_counts_as_complete_only_once_its_check_has_dropped_nothing(copies, resumed):
+def test_a_file_counts_as_complete_where_it_has_lost_nothing(copies, resumed):
     resumed.update([SLOT, OTHER, LAST])
-    copies.receive([OTHER], (), 0)
+    copies.thin_file(OTHER)
     copies.complete([LAST], (), 0)
-    assert [copies.grade(slot) for slot in (0, SLOT, OTHER, LAST)] == [EMPTY, SAVED, THINNED, COMPLETE]
-    copies.follow_file(is_intact=True)
+    assert [copies.grade(slot) for slot in (0, SLOT, OTHER, LAST)] == [EMPTY, COMPLETE, THINNED, COMPLETE]
     copies.interrupt()
-    assert [copies.grade(slot) for slot in (0, SLOT, OTHER, LAST)] == [EMPTY, COMPLETE, COMPLETE, THINNED]
+    assert [copies.grade(slot) for slot in (0, SLOT, OTHER, LAST)] == [EMPTY, COMPLETE, THINNED, THINNED]
     assert copies.for_file([SLOT, LAST])[SLOT :: LAST - SLOT] == bytes([COMPLETE, THINNED])
 
 

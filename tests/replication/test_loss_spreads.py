@@ -103,7 +103,7 @@ def test_a_value_that_the_check_drops_lowers_the_saved_grade_of_its_slot_alone()
     owner = Owner(first("n1", "n2", "n3"), is_complete=False)
     owner.node.rebalancing.resume([SLOT + 1])
     owner.load(bytes([proof_of(COMPLETE, 3)]))
-    owner.copies.drop_saved_value(SLOT)
+    owner.copies.thin_file(SLOT)
     assert owner.copies.for_file([SLOT, SLOT + 1])[:2] == bytes([proof_of(THINNED, 3), proof_of(COMPLETE, 3)])
 
 

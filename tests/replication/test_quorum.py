@@ -13,7 +13,7 @@ from zephyr.replication.peer_health import HEDGE_DELAY_UNKNOWN_S
 from zephyr.replication.plain_writes import PlainWrite
 from zephyr.replication.reads import NO_VERSION, QuorumRead
 from zephyr.replication.write_states import RESTAMPS_MAX
-from zephyr.store.record import VERSION_ZERO, HybridLogicalClock, pack_record, version_after
+from zephyr.store.record import VERSION_ZERO, HybridLogicalClock, ballot_above, pack_record, version_after
 
 OWNERS = ("a", "b", "c")
 READ, DIGEST, REPAIR, WRITE = Operation.READ, Operation.DIGEST, Operation.REPAIR, Operation.WRITE
@@ -138,12 +138,11 @@ def test_a_read_does_not_depend_on_the_owner_that_it_repairs():
     assert read.repaired("b") == []
 
 
-def test_a_mark_above_what_all_have_makes_it_a_miss():
+def test_the_mark_of_an_owner_with_a_value_is_no_floor():
     read = read_of(2)
     read.found("a", record(1))
-    assert read.found("b", version(1), version(2)) == [("a", Operation.DROP), ("b", Operation.DROP)]
-    assert read.open["a"].arguments == (b"key", version(2))
-    assert (read.outcome.failure, read.outcome.record) == (None, None)
+    assert read.found("b", version(1), version(2)) == []
+    assert read.outcome.record == record(1)
 
 
 def test_an_owner_that_received_an_older_record_does_not_count_for_a_newer_one_that_came_meanwhile():
@@ -358,8 +357,10 @@ def test_a_write_that_one_group_has_is_unknown_at_its_deadline():
 def test_a_value_that_an_earlier_attempt_wrote_does_not_count_as_having_existed_nor_does_its_copy(others):
     write = write_to(2)
     write.applied("a")
-    assert write.change_ring(("a", *others), told_by="c") == others
+    assert write.change_ring(("a", *others), told_by="c") == ["a", *others]
     write.applied(others[0], existed=True)
+    assert write.outcome is None, "an acknowledgement by the last ring does not count"
+    write.applied("a", existed=True)
     assert (write.outcome.failure, write.outcome.existed) == (None, False)
 
 
@@ -369,3 +370,12 @@ def test_a_new_owner_decides_whether_a_key_existed_if_no_earlier_attempt_found_o
     write.applied("d", existed=True)
     write.applied("a", existed=True)
     assert write.outcome.existed
+
+
+def test_a_write_that_one_owner_has_stored_gets_no_new_version_when_the_others_have_closed():
+    write = write_to(2)
+    closed = ballot_above(write.job.version)
+    write.applied("a")
+    calls = [call for owner in "bc" for call in write.answer(owner, Status.OK, False, False, closed, UNIX_MS)]
+    assert calls
+    assert WRITE not in [operation for _, operation in calls], "a read may have returned it, so a round must decide"

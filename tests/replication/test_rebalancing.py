@@ -77,7 +77,7 @@ class Cluster:
         for node_id in self.living():
             rebalancing = self.sides[node_id].rebalancing
             while not rebalancing.is_ready_for(self.following):
-                rebalancing._scan()
+                rebalancing._scan(at(self.second))
             use(rebalancing, self.following, at(self.second), before)
 
     def step(self, duration_s: float = 0.01) -> None:
@@ -85,10 +85,10 @@ class Cluster:
         self.second += duration_s
         for node_id in self.living():
             side = self.sides[node_id]
-            for call in side.rebalancing.poll(self.living(), at(self.second)):
+            for call in side.poll(self.living(), at(self.second)):
                 self.pages.append(call)
                 if call.node_id not in self.dead:
-                    status, payload = self.sides[call.node_id].serve(call)
+                    status, payload = self.sides[call.node_id].serve(call, at(self.second))
                     side.transfers.calls.on_answered(PeerAnswered(call.call_id, status, payload), at(self.second))
 
     def settle(self, steps: int = 400) -> None:
@@ -126,7 +126,7 @@ RANGE = struct.Struct(">QQI")
 def pull(source: StoreNode, slots, cursor: bytes = b"") -> RangePage:
     """Ask for a page of slots, as a node without entries does."""
     ranges = b"".join(RANGE.pack(slot, 0, 0) for slot in slots)
-    return source.rebalancing.serve_ranges(PullRanges(ranges, cursor, has_room=True, lists_all=False))
+    return source.rebalancing.serve_ranges(PullRanges(ranges, cursor, has_room=True, lists_all=False), at(1))
 
 
 def ghost_count(page: RangePage) -> int:
@@ -334,24 +334,16 @@ def test_a_value_that_one_owner_evicted_is_fetched_from_another_in_any_order_of_
     assert fetched > 200
 
 
-def test_ghosts_without_room_are_held_only_until_all_sources_have_sent_their_slot():
-    cluster = Cluster("n1", "n2", "n3")
-    for key in KEYS:
-        cluster.write(key, b"old")
-    newer = cluster.sides["n1"].clock.stamp(UNIX_MS + 1500)
+def test_a_new_owner_without_room_for_ghosts_takes_none_of_the_values_that_they_replace():
+    cluster = filled("n1", "n2", "n3")
+    newer = cluster.sides["n1"].clock.stamp(at(cluster.second + 0.1).unix_ms)
     for key in KEYS[:300]:
         cluster.sides["n1"].store.discard(key_slot(key), key, newer)
-    joiner = cluster.sides["n4"] = StoreNode("n4", ghosts=500)
-    for number in range(500):
-        joiner.store.discard(number, b"own", newer)
+    joiner = cluster.sides["n4"] = StoreNode("n4", ghosts=100)
     cluster.change("n1", "n2", "n3", "n4")
-    held, most = joiner.transfers.held_ghosts, 0
-    while not joiner.rebalancing.is_done:
-        cluster.step()
-        most = max(most, len(held.slots))
-        assert held.slots.keys() <= joiner.rebalancing.lacking()
-    assert most > 0
+    cluster.settle()
     assert [key for key in KEYS[:300] if joiner.value(key)] == []
+    assert [key for key in KEYS[300:] if "n4" in cluster.owners(key) and not joiner.value(key)] == []
 
 
 def test_ghosts_fill_pages_of_their_own_and_a_slot_is_done_with_the_last_of_them():
@@ -414,8 +406,8 @@ def test_pages_are_bounded_by_keys_and_by_bytes():
     sizes = []
     serve = cluster.sides["n1"].serve
 
-    def measured(call):
-        status, payload = serve(call)
+    def measured(call, now):
+        status, payload = serve(call, now)
         pairs = [pair for part in unpack_page(payload[0]) for pair in part.entries.items()]
         sizes.append((len(pairs), sum(len(key) + len(record) for key, record in pairs)))
         return status, payload
@@ -479,7 +471,7 @@ def test_a_source_that_fails_is_asked_again_and_one_that_dies_is_waited_for_unti
     assert newcomer.rebalancing.deadline() > 10
     use(newcomer.rebalancing, ring("n2"), at(1))
     while newcomer.rebalancing.deadline() == float("-inf"):
-        newcomer.rebalancing.poll({"n2": True}, at(20))
+        newcomer.poll({"n2": True}, at(20))
     assert newcomer.rebalancing.is_done
 
 
@@ -544,7 +536,7 @@ def test_a_page_that_broke_off_in_a_slot_that_was_lost_meanwhile_skips_nothing_o
     newcomer.rebalancing._sources.members["n1"].slots.pop(broken_off)
     answer = PeerAnswered(call.call_id, Status.OK, RangePage(pack_page([]), 0, bytes(16), b"mark").encode())
     newcomer.transfers.calls.on_answered(answer, at(2))
-    assert newcomer.rebalancing._sources.members["n1"].request().cursor == b""
+    assert newcomer.rebalancing._sources.members["n1"].request(b"").cursor == b""
     cluster.settle()
     kept = [key for key in KEYS if key_slot(key) in wanted and key_slot(key) != broken_off]
     assert [key for key in kept if newcomer.value(key) is None] == []
@@ -552,7 +544,8 @@ def test_a_page_that_broke_off_in_a_slot_that_was_lost_meanwhile_skips_nothing_o
 
 def test_an_owner_of_before_that_never_answers_is_waited_for_until_it_is_removed():
     before, after = ring("n1", "n2", replicas=1), ring("n2", "n3", replicas=1)
-    rebalancing = StoreNode("n3").rebalancing
+    side = StoreNode("n3")
+    rebalancing = side.rebalancing
     use(rebalancing, after, at(1), before)
     for second in range(2, 60):
         for call in rebalancing.poll({"n1": True, "n2": True}, at(second)):
@@ -560,12 +553,13 @@ def test_an_owner_of_before_that_never_answers_is_waited_for_until_it_is_removed
                 rebalancing.transfers.calls.on_answered(empty_page(call, b"\xff" * RING_VERSION_BYTES), at(second))
     assert not rebalancing.is_done
     use(rebalancing, after, at(60), SurvivingRing(before, ("n1",), after))
-    rebalancing.poll({"n2": True}, at(60))
+    side.poll({"n2": True}, at(60))
     assert rebalancing.is_done
 
 
 def test_members_that_left_the_ring_are_given_up_as_soon_as_all_slots_were_examined():
-    rebalancing = StoreNode("n1").rebalancing
+    side = StoreNode("n1")
+    rebalancing = side.rebalancing
     use(rebalancing, ring("n1", "n2", "n3"), at(1))
     while rebalancing._cursor < SLOTS:
         rebalancing.poll({}, at(1))
@@ -574,7 +568,7 @@ def test_members_that_left_the_ring_are_given_up_as_soon_as_all_slots_were_exami
     for _ in range(SLOTS // SCAN_SLOTS):
         assert not rebalancing.is_done
         assert rebalancing.deadline() == float("-inf")
-        rebalancing.poll({}, at(3))
+        side.poll({}, at(3))
     assert rebalancing.is_done
     assert rebalancing.pending == 0
 
@@ -653,9 +647,9 @@ def test_no_event_looks_at_more_than_a_slice_though_the_ring_changes_again_at_on
     looked_at = []
     scan = Rebalancing._scan
 
-    def counted(self):
+    def counted(self, now):
         start = self._cursor
-        scan(self)
+        scan(self, now)
         looked_at.extend(range(start, self._cursor))
 
     monkeypatch.setattr(Rebalancing, "_scan", counted)
@@ -734,7 +728,7 @@ def test_an_answer_of_another_form_is_none(payload, status):
 @given(arguments=st.lists(VALUES, max_size=5).map(tuple))
 def test_a_question_of_another_form_is_refused(arguments):
     with pytest.raises(ValidationError):
-        ASKING.side.rebalancing.serve_ranges(PullRanges.decode(arguments))
+        ASKING.side.rebalancing.serve_ranges(PullRanges.decode(arguments), at(1))
 
 
 def resumed_beside_an_absent_owner():
@@ -760,9 +754,9 @@ def test_pending_slots_are_not_counted_again_while_an_absent_owner_is_awaited(mo
 
 def test_the_count_of_pending_slots_follows_the_resumed_ones():
     _, rebalancing = resumed_beside_an_absent_owner()
-    rebalancing.forget_resumed([1, 2])
+    rebalancing.resumed.difference_update([1, 2])
     assert rebalancing.pending == 2
-    rebalancing.forget_resumed([3])
+    rebalancing.resumed.remove(3)
     rebalancing.resume([SLOTS])  # No source has this one, so only the size of the set is as before.
     assert rebalancing.pending == 3
 
@@ -776,7 +770,7 @@ def test_the_count_of_pending_slots_follows_pages_absences_and_rings():
     def check(steps):
         for _ in range(steps):
             cluster.step()
-            assert rebalancing.pending == len(rebalancing._pending_slots())
+            assert rebalancing.pending == len(rebalancing.pending_slots())
 
     cluster.dead.update(n2=True, n3=True)
     check(SLOTS // SCAN_SLOTS + 1)
@@ -784,7 +778,7 @@ def test_the_count_of_pending_slots_follows_pages_absences_and_rings():
     cluster.step(60)
     check(10)
     cluster.change("n1", "n2")
-    check(SLOTS // SCAN_SLOTS + 2)
+    check(SLOTS // SCAN_SLOTS + 12)
     assert rebalancing.pending == 0
 
 

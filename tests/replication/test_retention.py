@@ -40,7 +40,7 @@ def test_the_copy_of_a_read_displaces_no_last_copy_and_leaves_its_version(full):
     before = entries(full)
     assert not full.rebalancing.read_copies.admit(SLOT, READ_KEY, record_at(2, 5 * VALUE), at(9))
     assert entries(full) == before
-    assert full.store.is_outdated(SLOT, READ_KEY, record_at(1))
+    assert full.store.mark(SLOT, READ_KEY) > record_at(1)
 
 
 def test_the_copy_of_a_read_takes_free_memory():

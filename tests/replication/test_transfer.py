@@ -6,10 +6,9 @@ from msgspec import ValidationError
 from tests.support.replication.replicas import UNIX_MS, StoreNode, at
 from zephyr.protocol.events import PeerAnswered, SendPeer
 from zephyr.protocol.limits import PULL_PAGE_KEYS_MAX
-from zephyr.protocol.operations import Fetch, PullRanges, RangePage, call_of
+from zephyr.protocol.operations import PullRanges, RangePage, call_of
 from zephyr.protocol.pages import pack_page, unpack_page
 from zephyr.protocol.peer import Operation, Status
-from zephyr.replication.repair.pairs import serve_fetch
 from zephyr.replication.repair.transfer import Transfer
 from zephyr.ring.slots import key_slot
 from zephyr.store.ghosts import hash_key, just_below
@@ -25,7 +24,7 @@ def fetch(receiver: StoreNode, source: StoreNode, *slots: int, is_needed: bool =
     transfer.slots.update(dict.fromkeys(slots))
     pages = []
     while transfer.slots:
-        operation, arguments = call_of(transfer.request())
+        operation, arguments = call_of(transfer.request(b""))
         status, payload = source.serve(SendPeer(source.id, 1, operation, arguments, 0))
         if operation == Operation.FETCH:
             pairs = payload[0]
@@ -111,19 +110,19 @@ def test_an_evicted_value_comes_back_only_to_a_new_owner(is_needed):
 )
 def test_a_question_of_another_form_is_refused(arguments):
     with pytest.raises(ValidationError):
-        StoreNode("n1").rebalancing.serve_ranges(PullRanges.decode(arguments))
+        StoreNode("n1").rebalancing.serve_ranges(PullRanges.decode(arguments), at(1))
 
 
 @pytest.mark.parametrize("keys", [(), (b"",), ("key",), (b"k",) * (PULL_PAGE_KEYS_MAX + 1)])
 def test_keys_of_another_form_are_refused(keys):
     with pytest.raises(ValidationError):
-        serve_fetch(StoreNode("n1").store, Fetch.decode(keys))
+        StoreNode("n1").serve(SendPeer("n1", 1, Operation.FETCH, keys, 0))
 
 
 def test_an_answer_of_another_form_raises_an_error():
     transfer = Transfer(StoreNode("n1").transfers, lambda _slot: True, is_needed=True)
     transfer.slots[SLOT] = None
-    transfer.request()
+    transfer.request(b"")
     page = RangePage(pack_page([]), 1, bytes(16)).encode()
     too_many_grades = (*page, b"", False, b"\5\5")
     bad = [(), page[:2], (((b"key", b"short"),), *page[1:]), (page[0], 2, page[2]), (*page, 1), too_many_grades]

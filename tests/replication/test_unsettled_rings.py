@@ -253,14 +253,14 @@ def test_a_write_needs_a_quorum_of_the_owners_before_and_of_the_new_ones(step):
     assert completed(effects).failure is None
 
 
-def test_a_write_that_another_ring_interrupts_goes_on_with_its_record_and_its_acknowledgements():
+def test_a_write_that_another_ring_interrupts_goes_on_with_its_record_and_asks_all_owners_again():
     coordinator = build(*BEFORE)
     calls = sends(coordinator.begin(WriteRequest(b"key", b"v", ttl_ms=1000), at(1)).effects)
     record = calls[0].arguments[1]
     assert coordinator.replied(calls[0].call_id, Status.OK, acknowledged(newest=record_version(record)), at(1.1)) == []
     coordinator.use(ring(*BEFORE), RING_TWO, ring(*NOW))
     again = sends(coordinator.replied(calls[1].call_id, Status.OTHER_RING, (RING_TWO,), at(1.2)))
-    assert {call.node_id for call in again} == {*BEFORE, *NOW} - {calls[0].node_id}
+    assert {call.node_id for call in again} == {*BEFORE, *NOW}
     assert {call.arguments[1] for call in again} == {record}
     assert {call.ring_version for call in again} == {RING_TWO}
 

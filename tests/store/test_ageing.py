@@ -9,6 +9,7 @@ from zephyr.ring.slots import key_slot
 from zephyr.store import queues
 from zephyr.store.pages import PageApplier, slot_parts
 from zephyr.store.protected import GRACE_MAX_MS, GRACE_MIN_MS, NEVER_MS, TIERS, ProtectedSegment, grace_ms
+from zephyr.store.record import VERSION_MAX
 from zephyr.store.uses import IN_USE_MS
 
 SECOND_MS, MINUTE_MS, HOUR_MS, DAY_MS = 1000, 60_000, 3_600_000, 86_400_000
@@ -68,7 +69,7 @@ def restarted(cache):
     applier = PageApplier(new.store, new.now_ms + 1)
     for slot in cache.store.occupied_slots():
         for part in slot_parts(cache.store, slot):
-            applier.add(part)
+            applier.add(part, VERSION_MAX)
     applier.finish()
     assert new.store.items > 0.95 * cache.store.items
     return new

@@ -12,6 +12,7 @@ from zephyr.store.flush_marks import SWEPT_KEYS_MAX, FlushMarks
 from zephyr.store.ranges import CHILD_BITS, CHILDREN, POSITION_BITS, range_children
 from zephyr.store.record import pack_record, version_after
 from zephyr.store.tree import Tree, TreeNode
+from zephyr.store.watermarks import Watermarks
 
 
 def mark(prefix, at_ms):
@@ -29,7 +30,7 @@ def test_the_newest_flush_that_covers_a_key_decides(order):
 
 
 def test_an_update_of_a_flushed_value_leaves_a_tombstone():
-    marks = FlushMarks(Tree())
+    marks = FlushMarks(Tree(), Watermarks())
     marks.replace((mark(b"", 10),))
     before, same, after = (version_after(START_MS + at_ms) for at_ms in (9, 10, 11))
     assert marks.remains(b"key", pack_record(before, b"v")) == b""
@@ -43,7 +44,7 @@ def test_an_update_of_a_flushed_value_leaves_a_tombstone():
     ("prefix", "at_ms", "is_replaced"), [(b"a", 11, True), (b"a", 10, True), (b"a", 9, False), (b"b", 11, False)]
 )
 def test_a_mark_that_goes_has_ended_unless_another_removes_all_that_it_did(prefix, at_ms, is_replaced):
-    marks = FlushMarks(Tree())
+    marks = FlushMarks(Tree(), Watermarks())
     marks.replace((mark(b"ab", 10),))
     marks.replace((mark(prefix, at_ms),))
     assert (marks.ended == b"") == is_replaced
@@ -55,7 +56,7 @@ def sweeping(counts):
     for slot, count in counts.items():
         leaf = tree.slots[slot] = TreeNode(slot)
         leaf.values, leaf.size = {b"%d" % number: b"" for number in range(count)}, count
-    marks = FlushMarks(tree)
+    marks = FlushMarks(tree, Watermarks())
     assert marks.is_swept(0)
     marks.replace((mark(b"", 0),))
     return marks
@@ -89,7 +90,7 @@ def test_the_sweep_passes_each_leaf_of_a_slot_that_is_split_to_the_last_bit():
         for child in node.children:
             child.values = {b"%d" % child.key_range: b""}
         node = node.children[0]
-    marks = FlushMarks(tree)
+    marks = FlushMarks(tree, Watermarks())
     marks.replace((mark(b"", 0),))
     marks.sweep(keep, 1)
     assert len({call.args for call in keep.call_args_list}) == depth * (CHILDREN - 1) + 1

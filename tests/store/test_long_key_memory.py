@@ -9,6 +9,7 @@ from zephyr.store.hotkeys import SAMPLED_ONE_IN
 from zephyr.store.journal import line_end, line_is_tombstone, line_key
 from zephyr.store.record import VERSION_ZERO, HybridLogicalClock
 from zephyr.store.uses import UNREPORTED_BYTES_MAX
+from zephyr.version_10.unchecked import UncheckedValues
 
 VERSION = HybridLogicalClock("n1").stamp(at(0).unix_ms)
 
@@ -39,7 +40,7 @@ def test_the_journal_has_names_of_every_length_and_notices_a_cut_line():
 def test_the_reads_that_wait_for_their_report_take_bounded_memory():
     side = StoreNode("n1")
     side.rebalancing.ring_changed(ring("n1", "n2", "n3"), RING_ONE, at(0), None)
-    uses, reports = side.store.uses, UseReports(side.transfers, side.rebalancing)
+    uses, reports = side.store.uses, UseReports(side.transfers, side.rebalancing, UncheckedValues())
     for _ in range(2):
         for number in range(400):
             uses.note_unreported(0, longest(number))

@@ -189,7 +189,7 @@ def test_a_deleted_expired_or_evicted_value_does_not_come_back_through_repair(en
     store.check_invariants()
 
 
-def test_forgotten_deletions_and_ghosts_say_nothing_about_other_keys():
+def test_forgotten_deletions_and_ghosts_remove_no_other_key_and_doubt_only_their_slot():
     """One owner deletes more keys than it can remember. The copies of its other keys at other owners stay good."""
     store, writer = make(tombstones=1000, ghosts=2), Writer()
     missed = writer.value(START_MS, b"missed")
@@ -199,7 +199,8 @@ def test_forgotten_deletions_and_ghosts_say_nothing_about_other_keys():
     store.expire(START_MS + 5000, 1000)
     assert store.tombstones < 50
     assert store.current(key_slot(b"{tag}missed"), b"{tag}missed", START_MS + 5000) == (None, VERSION_ZERO)
-    assert put(store, b"{tag}missed", missed, START_MS + 5000, is_copy=True).applied
+    assert put(store, b"{tag}missed", missed, START_MS + 5000, is_copy=True).may_be_stale
+    assert put(store, b"{other}missed", missed, START_MS + 5000, is_copy=True).applied
     store.check_invariants()
 
 
@@ -549,10 +550,11 @@ def test_a_sweep_takes_no_more_than_its_limit():
     assert before - 10 <= flushed.store.items < before
 
 
-def test_a_flush_mark_ends_with_its_grace():
+def test_a_flush_mark_ends_with_its_grace_and_a_watermark_keeps_its_values_out():
     flushed = Flushed()
     flushed.sweep()
     key = b"a/1"
     assert not put(flushed.store, key, flushed.old[key], START_MS + GRACE_MS - 1).applied
     flushed.store.sweep(START_MS + GRACE_MS, 10)
-    assert put(flushed.store, key, flushed.old[key], START_MS + GRACE_MS).applied
+    assert flushed.store.flush_marks == ()
+    assert put(flushed.store, key, flushed.old[key], START_MS + GRACE_MS).may_be_stale

@@ -59,10 +59,9 @@ class Owner:
         self.audit.poll(set(unfinished), at(1))
         return self.findings
 
-    def load(self, proofs, *, is_intact=True):
+    def load(self, proofs):
         self.node.rebalancing.resume([self.slot])
         self.copies.recall(proofs)
-        self.copies.follow_file(is_intact=is_intact)
 
     @property
     def findings(self):

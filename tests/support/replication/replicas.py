@@ -9,7 +9,7 @@ from zephyr.config import Settings
 from zephyr.protocol.calls import Services
 from zephyr.protocol.events import CompleteRequest, Effect, PeerAnswered, SendPeer
 from zephyr.protocol.model import UNANSWERED, UNSENT, Instant, Outcome
-from zephyr.protocol.operations import Fetch, PullRanges
+from zephyr.protocol.operations import ConfirmValues, Fetch, PullRanges
 from zephyr.protocol.peer import Operation, Status
 from zephyr.replication.coordinator import Coordinator
 from zephyr.replication.repair.pairs import serve_fetch
@@ -57,11 +57,25 @@ class StoreNode:
         self.transfers = TransferContext(node, self.store)
         self.rebalancing = Rebalancing(node_id, ring(), self.transfers, write_quorum=majority)
 
-    def serve(self, call: SendPeer) -> tuple[int, tuple]:
+    def serve(self, call: SendPeer, now: Instant | None = None) -> tuple[int, tuple]:
+        rebalancing, now = self.rebalancing, now or at(1)
         if call.operation == Operation.FETCH:
-            return Status.OK, serve_fetch(self.store, Fetch.decode(call.arguments)).encode()
+            return Status.OK, serve_fetch(self.store, rebalancing.own_slots, Fetch.decode(call.arguments)).encode()
+        if call.operation == Operation.CONFIRM:
+            return Status.OK, rebalancing.value_check.serve(ConfirmValues.decode(call.arguments), now).encode()
         assert call.operation == Operation.PULL_RANGES
-        return Status.OK, self.rebalancing.serve_ranges(PullRanges.decode(call.arguments)).encode()
+        return Status.OK, rebalancing.serve_ranges(PullRanges.decode(call.arguments), now).encode()
+
+    def poll(self, living, now: Instant) -> list[SendPeer]:
+        """Take a step of rebalancing, and check the slots that have arrived."""
+        rebalancing = self.rebalancing
+        calls = rebalancing.poll(living, now)
+        if rebalancing.is_scanning:
+            return calls
+        rebalancing.checks.poll(now, has_time=True)
+        while rebalancing.checks.has_slices:
+            rebalancing.checks.poll(now, has_time=True)
+        return calls + rebalancing.value_check.survey.poll(living, now, has_time=True)
 
     def put(self, key: bytes, value: bytes | None, second: float = 0.0) -> bytes:
         version = self.clock.stamp(at(second).unix_ms)

@@ -1,0 +1,54 @@
+"""Which owners decide about the values of a slot, and when enough of them confirm one."""
+
+from dataclasses import replace
+
+import pytest
+
+from tests.support.replication.replicas import SETTINGS
+from zephyr.protocol.slot_states import IN_SYNC, RESUMED, UNTRUSTED, SlotState
+from zephyr.replication.confirmation import Tally, voters_of
+from zephyr.store.record import VERSION_ZERO, version_after
+
+STANDINGS = {"S": IN_SYNC, "R": RESUMED, "U": UNTRUSTED}
+
+
+def test_an_owner_without_the_value_confirms_it_up_to_its_version_or_its_verification():
+    tally = Tally(version_after(5))
+    tally.add_holder()
+    for unix_ms in 5, 6, 8:
+        tally.add_other(version_after(unix_ms))
+    assert (tally.reaches(2), tally.reaches(3)) == (True, False)
+    for unix_ms in 7, 1:
+        tally.add_verified(version_after(unix_ms))
+    assert (tally.reaches(3), tally.reaches(4)) == (True, False)
+
+
+@pytest.mark.parametrize(
+    ("owners", "lost", "standings", "spread", "write_quorum", "expected"),
+    [
+        ("abc", "", "SSS", 3, "quorum", ("abc", 2, False)),
+        ("abc", "", "SRUS", 3, "quorum", ("ab", 2, False)),
+        ("abc", "", "SUU", 3, "quorum", ("a", 1, True)),
+        ("abc", "bc", "S--S", 3, "quorum", ("ad", 2, True)),
+        ("abc", "b", "SR-", 3, "quorum", ("a", 1, True)),
+        ("abc", "", "RUU", 3, "quorum", ("", 1, True)),
+        ("ab", "b", "S-", 2, "quorum", ("a", 1, False)),
+        ("ab", "", "SS", 3, "quorum", ("ab", 2, False)),
+        ("abc", "", "SSU", 3, "1", ("ab", 2, True)),
+        ("abc", "", "RUU", 3, "all", ("a", 1, False)),
+    ],
+    ids=[
+        "all", "no new owner beside enough others", "the last in sync", "with a new owner", "no lost owner",
+        "no resumed copy alone", "one of two", "a wider spread", "writes to one", "writes to all",
+    ],
+)  # fmt: skip
+def test_the_voters_meet_every_write_quorum_or_are_all_that_are_in_sync(
+    *, owners, lost, standings, spread, write_quorum, expected
+):
+    states = {
+        node_id: SlotState(STANDINGS[letter], spread, *[VERSION_ZERO] * 3)
+        for node_id, letter in zip("abcd", standings, strict=False)
+        if letter != "-"
+    }
+    voters = voters_of(replace(SETTINGS, write_quorum=write_quorum), states, owners, set(lost))
+    assert ("".join(voters.ids), voters.need, voters.are_too_few) == expected
