@@ -121,8 +121,7 @@ class Play:
             if world.now_s > until_s:
                 raise ViolationError(f"restless: {self.record}")
             is_changing = self.record is not None and self.record.step != "settled" and quiet_s < CALM_S
-            awaits_removal = bool(world.paused) and is_stopping  # The hand-over that follows takes only a few ms.
-            self._wait(LOOK_CLOSELY_S if is_changing or awaits_removal else LOOK_S)
+            self._wait(LOOK_CLOSELY_S if is_changing else LOOK_S)
 
     def stay(self, moment: str) -> None:
         """Hold the moment that has just come, and read and write in it."""
