@@ -4,7 +4,7 @@ A new owner needs each value of its sources, also one that is older than what it
 stored, but it does not confirm the same value at another owner: this node may have acknowledged its deletion.
 """
 
-from collections.abc import Iterable
+from collections.abc import Collection
 from typing import Final
 
 from zephyr.protocol.model import Version
@@ -44,8 +44,8 @@ class Candidates:
         entries = part.entries.items()
         return part.only({key for key, record in entries if not self.is_past_gate(part.slot, record[:VERSION_BYTES])})
 
-    def remove(self, slots: Iterable[int]) -> None:
+    def remove(self, slots: Collection[int]) -> None:
         """Note that these slots are trusted now, or no longer owned."""
         self.slots.difference_update(slots)
-        for slot in self.past_gate.keys() - self.slots:
-            self._count -= len(self.past_gate.pop(slot))
+        for slot in slots if self.past_gate else ():
+            self._count -= len(self.past_gate.pop(slot, ()))

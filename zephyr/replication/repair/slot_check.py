@@ -131,7 +131,7 @@ class SlotChecks:
     def begin(self, slots: list[int], *, is_trusted: bool, is_in_sync: bool) -> None:
         """Open the slots that this node begins to fetch, unless they are open already."""
         opened = [slot for slot in slots if slot not in self.open] if self._watermarks.is_in_force else []
-        self._values.cancel(set(opened))
+        self._values.cancel(opened)
         self.open.update(opened)
         self.pending.update([] if is_in_sync else opened)
         self._untrusted.update([] if is_trusted else opened)

@@ -111,10 +111,8 @@ class Survey:
         return self._due_s if self._slots and self._due_s > -inf else inf
 
     def add(self, slots: Iterable[int]) -> None:
-        """Search these slots, from their start."""
-        added = dict.fromkeys(slots, 0)
-        self.remove(added)
-        self._slots.update(added)
+        """Search these slots, none of which is under way."""
+        self._slots.update(dict.fromkeys(slots, 0))
 
     def remove(self, slots: Container[int]) -> None:
         """Give up these slots. The judge hears no more of them."""

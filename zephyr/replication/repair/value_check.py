@@ -15,7 +15,7 @@ acknowledged write that only that owner and the holder had. Its slot is then rep
 A new owner's copy that the store has not admitted is checked in the same way, and stored if it is confirmed.
 """
 
-from collections.abc import Callable, Container, Iterable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 from zephyr.protocol.keys import Key
@@ -77,15 +77,14 @@ class ValueCheck:
 
     def begin(self, doubts: dict[int, SlotDoubt]) -> None:
         """Check these slots, in place of any earlier check of them."""
-        if doubts:
-            self.doubts.update(doubts)
-            self.survey.add(doubts)
+        self.cancel(doubts)
+        self.doubts.update(doubts)
+        self.survey.add(doubts)
 
-    def cancel(self, slots: Container[int]) -> None:
+    def cancel(self, slots: Iterable[int]) -> None:
         """Give up the checks of these slots."""
-        if self.doubts:
-            self.doubts = {slot: doubt for slot, doubt in self.doubts.items() if slot not in slots}
-            self.survey.remove(slots)
+        if self.doubts and (cancelled := {slot for slot in slots if self.doubts.pop(slot, None) is not None}):
+            self.survey.remove(cancelled)
 
     # --- the rules of the survey ----------------------------------------------------------------------
 
