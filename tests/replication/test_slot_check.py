@@ -5,11 +5,14 @@ import pytest
 from tests.support.replication.one_slot import IDS, KEY, OTHER_KEY, SLOT, OneSlot
 from zephyr.membership.warm_restart import StateFileValidity
 from zephyr.protocol.model import FlushMark
+from zephyr.protocol.operations import ConfirmValues
 from zephyr.protocol.peer import Operation, Status
 from zephyr.protocol.slot_states import IN_SYNC, RESUMED, UNTRUSTED
 from zephyr.replication.closing import LAG_MAX_S
+from zephyr.replication.repair import candidates
 from zephyr.replication.repair.slot_check import RETRY_S
 from zephyr.replication.repair.survey import LEFT_OUT_S
+from zephyr.replication.repair.value_check import NO_VALUE
 from zephyr.ring.record import AdminCommands
 from zephyr.store.record import record_version, version_after, version_unix_ms
 
@@ -91,6 +94,35 @@ def test_the_own_values_of_a_returning_node_are_only_candidates(past):
     assert (cluster["n0"].value, standing(cluster["n0"])) == (b"value", UNTRUSTED)
     cluster.check("n0")
     assert cluster["n0"].value is None
+
+
+def test_a_candidate_that_has_entered_past_the_gate_confirms_nothing():
+    cluster = with_value()
+    value = cluster["n0"].store.stored(SLOT, KEY)
+    cluster.restart("n1")
+    deletion = cluster.delete_and_forget("n1")
+    cluster.silent.add("n2")
+    assert not cluster.try_check("n1")
+    assert cluster["n1"].value == b"value"
+    reply = cluster.call("n1", ConfirmValues((KEY,), record_version(value), record_version(deletion)))
+    assert list(reply.statements) == [NO_VALUE]
+
+
+def test_beyond_a_limit_all_values_of_a_slot_count_as_such_until_it_is_trusted(monkeypatch):
+    monkeypatch.setattr(candidates, "LISTED_MAX", 2)
+    listed, versions = candidates.Candidates(), [version_after(number) for number in range(4)]
+
+    def past_gate():
+        return [listed.is_past_gate(SLOT, version) for version in versions]
+
+    for version in versions[:2]:
+        listed.let_in(SLOT, version)
+    assert past_gate() == [True, True, False, False]
+    listed.let_in(SLOT, versions[2])
+    assert past_gate() == [True] * 4
+    listed.remove([SLOT])
+    listed.let_in(SLOT, versions[3])
+    assert past_gate() == [False, False, False, True]
 
 
 def test_a_slot_waits_for_an_owner_that_does_not_answer_about_its_values():

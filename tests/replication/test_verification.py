@@ -156,7 +156,8 @@ def test_an_owner_says_what_it_has_of_each_key_after_it_has_closed():
     ):
         value_key, ghost_key = b"{slot}value %d" % of_value, b"{slot}ghost %d" % of_value
         cluster.deliver(record, "n0", key=value_key)
-        store.discard(SLOT, ghost_key, record_version(record))
+        cluster.deliver(record, "n0", key=ghost_key)
+        store.lose(SLOT, ghost_key)
         expected |= {value_key: of_value, ghost_key: of_ghost}
     asked = record_version(records[1])
     reply = cluster.call("n0", ConfirmValues(tuple(expected), asked * len(expected), asked))

@@ -190,7 +190,6 @@ def test_a_deleted_expired_or_evicted_value_does_not_come_back_through_repair(en
 
 
 def test_forgotten_deletions_and_ghosts_remove_no_other_key_and_doubt_only_their_slot():
-    """One owner deletes more keys than it can remember. The copies of its other keys at other owners stay good."""
     store, writer = make(tombstones=1000, ghosts=2), Writer()
     missed = writer.value(START_MS, b"missed")
     for number in range(50):
