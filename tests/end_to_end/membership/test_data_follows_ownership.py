@@ -19,7 +19,7 @@ import pytest
 
 from zephyr.chaos.values import incompressible
 from zephyr.local.process import NodeProcess
-from zephyr.replication.repair.anti_entropy import ROUND_S
+from zephyr.replication.closing import INTERVAL_MAX_S
 
 KEYS = int(os.environ.get("ZEPHYRCACHE_KEYS", "200000"))
 VALUE_BYTES = (100, 10_000)
@@ -206,7 +206,7 @@ async def test_repair_ends_within_a_minute_where_three_times_the_memory_was_writ
     at_the_end = sum((await cache.copied_bytes()).values())
     await asyncio.sleep(60)
     after_a_minute = sum((await cache.copied_bytes()).values())
-    await asyncio.sleep(ROUND_S + 15)
+    await asyncio.sleep(INTERVAL_MAX_S + 15)
     copied_later = sum((await cache.copied_bytes()).values()) - after_a_minute
     figure("copied in the minute after the load", (after_a_minute - at_the_end) / 1e6, "MB")
     figure("copied later", copied_later, "B")

@@ -4,7 +4,7 @@ hints                                    hinted handoff
 anti_entropy, merkle                     periodic comparison of replicas by Merkle trees
 rebalancing, sources, cleanup            new owners fetch their slots, and former owners drop them
 transfer, range_pages, pairs             the paged copying that anti-entropy and rebalancing share
-slot_check, own_slots, candidates        the check that makes a fetched slot count
+slot_check, own_slots                    the check that makes a fetched slot count
 verification                             how anti-entropy verifies slots
 value_check, survey                      the check of single values that are in doubt
 restore, saved_pages, saved_cutoff       the loading of a state file after a warm restart

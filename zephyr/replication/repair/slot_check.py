@@ -9,11 +9,8 @@ has its voters (`zephyr.replication.confirmation`):
 
     the voters are                         this node has then forgotten up to         and keeps
     N - W + 1 or more previous owners      the lowest version that so many have       what so many of them confirm
-    fewer: those that are in sync          the highest of all sources                 what all of them confirm
+    fewer: those that are in sync          the highest of theirs                      what all of them confirm
     none                                   the moment at which it began to fetch      only later writes
-
-If the voters are too few, a source that is not in sync may be the only one to have acknowledged a write. So it must
-confirm each value, too.
 
 With one replica, no other owner could ever confirm a value, so nothing is dropped.
 
@@ -91,8 +88,8 @@ class SlotChecks:
         self.open: set[int] = set()
         self.pending: set[int] = set()
         """Those of the open slots that are not in sync. The others are handed over."""
-        self._candidates = transfers.candidates
-        self._untrusted = transfers.candidates.slots
+        self._past_gate = transfers.past_gate
+        self._untrusted = transfers.untrusted
         """Those of the pending slots that are not from a current state file."""
         self._transfers = transfers
         self._id = transfers.settings.id
@@ -148,9 +145,8 @@ class SlotChecks:
         self._forget(slots)
 
     def _forget(self, slots: Collection[int]) -> None:
-        for found in (self.open, self.pending, self._due, self._postponed):
+        for found in (self.open, self.pending, self._untrusted, self._past_gate, self._due, self._postponed):
             found.difference_update(slots)
-        self._candidates.remove(slots)
         if not self.open:
             self.open.clear()  # A set keeps its table otherwise.
             self._sent, self._checked = {}, {}
@@ -211,7 +207,7 @@ class SlotChecks:
         for slot in slots:
             own = None if slot in self._untrusted else self._own_slots.state(slot)
             states, known = tuple([it.get(slot) for it in completes]), tuple([it.get(slot) for it in knowns])
-            doubt = watermarks.forgotten(slot) if slot in self._candidates.past_gate else b""
+            doubt = watermarks.forgotten(slot) if slot in self._past_gate else b""
             alike.setdefault((holders.owners(slot), states, known, own, doubt), []).append(slot)
         for (owners, states, known, own, _), group in alike.items():
             by_owner = {senders[at]: state for at, state in enumerate(states) if state is not None}
@@ -268,16 +264,12 @@ class SlotChecks:
         forgotten = sorted([states[voter].forgotten for voter in voters.ids])
         below = forgotten[voters.need - 1] if forgotten else self._own_slots.began
         self._transfers.closing.note_forgotten(below if forgotten else VERSION_ZERO)
-        confirming = {owner for owner, state in states.items() if self._confirms_all(owner, state, known)}
-        is_confirmed = len(confirming.intersection(voters.ids)) >= voters.need or not known
-        if voters.are_too_few:
-            below = max([below, *[state.forgotten for state in states.values()]])
-            is_confirmed = is_confirmed and len(confirming) == len(states)
+        confirming = [voter for voter in voters.ids if self._confirms_all(voter, states[voter], known)]
         for slot in slots if below > VERSION_ZERO else []:
             watermarks.forget(slot, below)
-        if slots[0] in self._candidates.past_gate:
+        if slots[0] in self._past_gate:
             return watermarks.forgotten(slots[0]), False
-        return below, is_confirmed
+        return below, len(confirming) >= voters.need or not known
 
     def _confirms_all(self, owner: NodeId, state: SlotState, known: dict[NodeId, Version]) -> bool:
         """An owner holds the values that it has sent. The others must be current up to what it has forgotten."""

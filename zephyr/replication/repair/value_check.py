@@ -149,23 +149,21 @@ class ValueCheck:
         return [owner for owner in owners if owner not in voters.ids] if was_held else []
 
     def _is_confirmed(self, value: DoubtedValue, voters: Voters, states: dict[NodeId, SlotState]) -> bool:
-        """If the voters are too few, every owner that has answered must confirm the value."""
-        tally, ids = Tally(value.version), states.keys() if voters.are_too_few else voters.ids
+        tally = Tally(value.version)
         for owner, state in states.items():
             statement = self._statement_of(owner, value)
             if statement == SAME_VALUE:
                 tally.add_verified(state.verified)
-            if owner in ids and statement == NO_VALUE:
+            if owner in voters.ids and statement == NO_VALUE:
                 tally.add_other(state.forgotten)
-            elif owner in ids:
+            elif owner in voters.ids:
                 tally.add_holder()
-        return len(voters.ids) > 0 and tally.reaches(len(states) if voters.are_too_few else voters.need)
+        return tally.reaches(voters.need)
 
     def _statement_of(self, owner: NodeId, value: DoubtedValue) -> int:
         if owner != self._id:
             return value.said.get(owner, NO_VALUE)
-        is_held = not value.record and not self._transfers.candidates.is_past_gate(value.slot, value.version)
-        return SAME_VALUE if is_held else NO_VALUE
+        return NO_VALUE if value.record else SAME_VALUE
 
     def _is_held_by(self, voters: Voters, value: DoubtedValue) -> bool:
         return any(self._statement_of(owner, value) == SAME_VALUE for owner in voters.ids)
@@ -190,7 +188,7 @@ class ValueCheck:
             newest = record[:VERSION_BYTES] if record else mark
             if newest > version:
                 statements.append(NEWER_VERSION)
-            elif record and not (record_is_tombstone(record) or self._transfers.candidates.is_past_gate(slot, newest)):
+            elif record and not record_is_tombstone(record):
                 statements.append(SAME_VALUE if newest == version else OLDER_VALUE)
             else:
                 statements.append(NO_VALUE)
