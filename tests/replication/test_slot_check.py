@@ -5,14 +5,11 @@ import pytest
 from tests.support.replication.one_slot import IDS, KEY, OTHER_KEY, SLOT, OneSlot
 from zephyr.membership.warm_restart import StateFileValidity
 from zephyr.protocol.model import FlushMark
-from zephyr.protocol.operations import ConfirmValues
 from zephyr.protocol.peer import Operation, Status
 from zephyr.protocol.slot_states import IN_SYNC, RESUMED, UNTRUSTED
 from zephyr.replication.closing import LAG_MAX_S
-from zephyr.replication.repair import candidates
 from zephyr.replication.repair.slot_check import RETRY_S
 from zephyr.replication.repair.survey import LEFT_OUT_S
-from zephyr.replication.repair.value_check import NO_VALUE
 from zephyr.ring.record import AdminCommands
 from zephyr.store.record import record_version, version_after, version_unix_ms
 
@@ -96,35 +93,6 @@ def test_the_own_values_of_a_returning_node_are_only_candidates(past):
     assert cluster["n0"].value is None
 
 
-def test_a_candidate_that_has_entered_past_the_gate_confirms_nothing():
-    cluster = with_value()
-    value = cluster["n0"].store.stored(SLOT, KEY)
-    cluster.restart("n1")
-    deletion = cluster.delete_and_forget("n1")
-    cluster.silent.add("n2")
-    assert not cluster.try_check("n1")
-    assert cluster["n1"].value == b"value"
-    reply = cluster.call("n1", ConfirmValues((KEY,), record_version(value), record_version(deletion)))
-    assert list(reply.statements) == [NO_VALUE]
-
-
-def test_beyond_a_limit_all_values_of_a_slot_count_as_such_until_it_is_trusted(monkeypatch):
-    monkeypatch.setattr(candidates, "LISTED_MAX", 2)
-    listed, versions = candidates.Candidates(), [version_after(number) for number in range(4)]
-
-    def past_gate():
-        return [listed.is_past_gate(SLOT, version) for version in versions]
-
-    for version in versions[:2]:
-        listed.let_in(SLOT, version)
-    assert past_gate() == [True, True, False, False]
-    listed.let_in(SLOT, versions[2])
-    assert past_gate() == [True] * 4
-    listed.remove([SLOT])
-    listed.let_in(SLOT, versions[3])
-    assert past_gate() == [False, False, False, True]
-
-
 def test_a_slot_waits_for_an_owner_that_does_not_answer_about_its_values():
     cluster = with_value("n0", "n2")
     cluster.delete_and_forget(*IDS, key=OTHER_KEY)
@@ -193,16 +161,14 @@ def test_the_last_owner_in_sync_decides_alone_and_the_slot_is_reported():
     assert (cluster["n1"].value, cluster["n1"].reports) == (b"value", ["at-risk"])
 
 
-def test_an_untrusted_owner_then_refutes_what_it_has_forgotten():
+def test_an_owner_that_is_not_in_sync_does_not_empty_the_slot_by_what_it_has_forgotten():
     cluster = with_value()
     cluster.restart("n1")
-    deletion = cluster.delete_and_forget("n1")
-    assert cluster.deliver(deletion, "n2") == ["n2"]
+    cluster.delete_and_forget("n0", "n1", key=OTHER_KEY)
     cluster.restart("n2")
-    cluster.check("n2")
-    assert cluster["n2"].value is None
-    cluster.check("n1")
-    assert cluster.read("n0", "n2") is None
+    for node_id in "n2", "n1":
+        cluster.check(node_id)
+        assert cluster[node_id].value == b"value"
 
 
 @pytest.mark.parametrize("first", IDS)

@@ -31,7 +31,7 @@ class ProposingMember:
             self.gossip,
             self.gossip.progress,
             random.Random(1),
-            absences=AbsenceTracker(own, self.gossip.progress),
+            absences=AbsenceTracker(own_settings, self.gossip.progress),
             majority=self.majority,
         )
 
