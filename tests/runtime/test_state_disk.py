@@ -447,11 +447,14 @@ async def test_files_that_no_node_can_use_any_more_are_removed(folder):
     running = await opened(folder, "running")
     for name in ("old@dev.state", "torn@dev.part", "torn@dev.lock", "old@other.state", "old@dev.txt", "notes.state"):
         (folder / name).touch()
+    (folder / "member@dev.state").touch()
     for path in folder.iterdir():
         os.utime(path, (0, time.time() - Settings().tombstone_grace - 1))
     (folder / "recent@dev.state").touch()
-    await load(folder)
-    kept = {"running@dev.lock", "recent@dev.state", "old@other.state", "old@dev.txt", "notes.state"}
+    disk = await opened(folder)
+    await disk.remove_abandoned(frozenset({"member"}))
+    await disk.close()
+    kept = {"member@dev.state", "running@dev.lock", "recent@dev.state", "old@other.state", "old@dev.txt", "notes.state"}
     assert {path.name for path in folder.iterdir()} == kept
     await running.close()
 

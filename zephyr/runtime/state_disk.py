@@ -92,7 +92,7 @@ class StateDisk:
         return [self.problem] if self.problem else [], [*unusable, *self._notices]
 
     async def open(self) -> None:
-        """Claim this node's files, if there is a state folder, and remove those that no node can use any more."""
+        """Claim this node's files, if there is a state folder."""
         settings = self._settings
         if not settings.state_dir:
             return
@@ -105,8 +105,13 @@ class StateDisk:
             return
         if self._folder.had_part:
             self._notices.append("its last process exited before it had saved")
+
+    async def remove_abandoned(self, members: frozenset[str]) -> None:
+        """Remove the files that no node can use any more. Those of the ring's members may be current at any age."""
+        if self._folder is None:
+            return
         with contextlib.suppress(OSError):
-            if removed := await _call(partial(self._folder.remove_abandoned, settings.tombstone_grace)):
+            if removed := await _call(partial(self._folder.remove_abandoned, self._settings.tombstone_grace, members)):
                 log.info("state-files-removed", of=",".join(removed), detail="older than --tombstone-grace")
 
     def note_start(self) -> None:

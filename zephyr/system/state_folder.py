@@ -20,6 +20,7 @@ import os
 import resource
 import stat
 import time
+from collections.abc import Container
 from math import inf
 from pathlib import Path
 
@@ -232,12 +233,12 @@ class StateFolder:
         self._folder.mkdir(0o700, parents=True, exist_ok=True)
         return FolderWriter(self._part, self.path)
 
-    def remove_abandoned(self, age_s: float) -> list[str]:
-        """Remove the files of this cluster's nodes that have not run here for `age_s`. Return their ids."""
+    def remove_abandoned(self, age_s: float, members: Container[str]) -> list[str]:
+        """Remove the files of this cluster's former members that have not run here for `age_s`. Return their ids."""
         names = {path.stem for path in self._folder.iterdir() if path.suffix in _SUFFIXES}
         removed = []
         for node_id, _, cluster in sorted(name.partition("@") for name in names - {self.path.stem}):
-            if cluster == self._cluster and NODE_ID_PATTERN.fullmatch(node_id):
+            if cluster == self._cluster and node_id not in members and NODE_ID_PATTERN.fullmatch(node_id):
                 with contextlib.suppress(OSError):  # That node runs, or the files are another user's.
                     removed += [node_id] if self._remove_if_older(f"{node_id}@{cluster}", age_s) else []
         return removed
