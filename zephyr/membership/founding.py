@@ -8,7 +8,7 @@
 - *Takeover.* If no member of the ring is registered or heard for `absent_max_s`, all nodes were replaced. The present
   nodes then take over, unless they are outvoted or a member is still only suspected. A drained node waits for the end
   of a full stop, which may last longer than any grace time. A former member that still hands its data off is copied,
-  and not given up.
+  and not given up. If it takes over itself, it keeps its place.
   An operator's eviction of any member makes the takeover happen at once, unless the record has a full stop.
 """
 
@@ -187,7 +187,8 @@ class RingFounder:
         places = _first_places(present)
         why = "no member of the ring is left; the present nodes take over"
         handing_off = [item for item in leaving_ids(record) if item not in present and self._liveness.is_heard(item)]
-        gone = (*record.ids, *[item for item in leaving_ids(record) if item not in handing_off])
+        staying = present if record.step == "copy" else ()  # Until the switch, a drained member has all of its data.
+        gone = (*record.ids, *[item for item in leaving_ids(record) if item not in handing_off and item not in staying])
         return record.next(self._settings.id, why, put=places, lost=gone, config=self._own_config)
 
     @property
