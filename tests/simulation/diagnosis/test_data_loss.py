@@ -156,19 +156,28 @@ def test_a_finding_survives_with_the_copies_that_were_made_after_it(monkeypatch)
     assert [slot_share(report.at_risk) for report in cluster.reports()] == [1]
 
 
-@pytest.mark.parametrize(("without_file", "state"), [(("n3",), "at-risk"), (("n2", "n3"), "lost")])
-def test_files_that_are_missing_after_a_full_stop_lose_data(without_file, state):
+def after_a_full_stop_without_the_files_of(*node_ids):
     cluster = started(3, state_dir="state")
     cluster.stop(cluster.ids)
-    for node_id in without_file:
+    for node_id in node_ids:
         del cluster.simulation.files[node_id]
     cluster.heal()
+    return cluster
+
+
+def test_one_file_that_is_missing_after_a_full_stop_loses_nothing():
+    cluster = after_a_full_stop_without_the_files_of("n3")
+    assert (cluster.reports(), cluster.take_lost()) == ((), set())
+
+
+def test_two_missing_files_lose_the_writes_that_only_they_had():
+    cluster = after_a_full_stop_without_the_files_of("n2", "n3")
     [report] = cluster.reports()
-    assert report.nodes == without_file
-    assert {report.state_of(key_slot(key)) for key in cluster.take_lost()} == {state}
+    assert report.nodes == ("n2", "n3")
+    assert {report.state_of(key_slot(key)) for key in cluster.take_lost()} == {"at-risk"}
 
 
-def test_a_full_stop_that_cuts_a_hand_over_short_reports_the_dead_owner():
+def test_a_full_stop_that_cuts_a_hand_over_short_loses_no_write_of_the_dead_owner():
     cluster = started(3, state_dir="state")
     cluster.simulation.copy_s = 30.0
     cluster.kill([cluster.ids.pop()])
@@ -179,13 +188,12 @@ def test_a_full_stop_that_cuts_a_hand_over_short_reports_the_dead_owner():
     assert reader.departure.proofs
     cluster.simulation.copy_s = 0.0
     cluster.heal()
-    [report] = cluster.reports()
-    assert report.nodes == ("n3",)
-    assert {report.state_of(key_slot(key)) for key in cluster.take_lost()} == {"at-risk"}
+    assert (cluster.reports(), cluster.take_lost()) == ((), set())
 
 
-def test_owners_that_were_only_cut_off_turn_lost_into_may_have():
-    cluster = started(5, replicas=2)
+@pytest.mark.parametrize("replicas", [1, 2])
+def test_owners_that_were_only_cut_off_turn_lost_into_may_have_only_with_one_replica(replicas):
+    cluster = started(5, replicas=replicas)
     cluster.split(["n4", "n5"])
     cluster.until(lambda: status(cluster).is_assessed and status(cluster).reports)
     [before] = status(cluster).reports
@@ -193,11 +201,11 @@ def test_owners_that_were_only_cut_off_turn_lost_into_may_have():
     cluster.heal()
     [after] = cluster.reports()
     assert before.lost
-    assert (after.lost, after.at_risk) == (0, before.affected)
+    assert (after.lost, after.affected) == (0 if replicas == 1 else before.lost, before.affected)
 
 
 @pytest.mark.parametrize("end", [LossCluster.kill, LossCluster.stop])
-def test_a_removed_node_that_takes_over_a_deserted_ring_lacks_the_later_writes(end):
+def test_a_removed_node_that_takes_over_a_deserted_ring_empties_its_slots(end):
     cluster = started(3)
     cluster.split(["n3"])
     cluster.until(lambda: (cluster.nodes()[0].record.ids, cluster.nodes()[0].record.step) == (("n1", "n2"), "settled"))
@@ -206,7 +214,7 @@ def test_a_removed_node_that_takes_over_a_deserted_ring_lacks_the_later_writes(e
     cluster.split([])
     cluster.until(cluster.is_healed)
     assert cluster.take_lost()
-    assert [(it.nodes, slot_share(it.at_risk)) for it in cluster.reports()] == [(("n1", "n2"), 1)]
+    assert [(it.nodes, slot_share(it.lost)) for it in cluster.reports()] == [(("n1", "n2"), 1)]
 
 
 def test_a_sole_owner_that_wakes_in_a_deserted_ring_lacks_the_writes_to_its_own_slots_too():
@@ -249,6 +257,7 @@ def test_draining_nodes_that_take_over_count_as_the_owners_that_they_were(victim
     cluster.simulation.copy_s = 0.0
     cluster.until(lambda: "n1" in cluster.nodes()[0].record.ids)
     assert [(it.nodes, slot_share(it.at_risk)) for it in cluster.reports()] == [(victims, 1)] * (len(victims) - 1)
+    assert len(victims) > 1 or not cluster.take_lost()
 
 
 @pytest.mark.parametrize("is_dropped", [False, True])

@@ -30,6 +30,7 @@ from zephyr.chaos.sim.restart_scenarios import RestartsRun
 from zephyr.chaos.sim.simulator import Simulation
 from zephyr.chaos.values import incompressible
 from zephyr.config import SLOTS
+from zephyr.node.repair import BackgroundRepair
 from zephyr.protocol.events import StopRequested
 from zephyr.protocol.model import Failure, FlushRequest, ReadRequest, WriteRequest
 from zephyr.replication.repair.hints import HintedHandoff
@@ -195,6 +196,7 @@ def test_a_sole_owner_answers_no_read_before_it_has_stored_its_file(monkeypatch)
     cluster = saving_cluster(1)
     stop_all(cluster)
     monkeypatch.setattr(Restore, "poll", lambda *_: None)
+    monkeypatch.setattr(BackgroundRepair, "has_slices", False)
     cluster.start("n1")
     cluster.until(lambda: cluster.node("n1").restore.is_loading)
     assert cluster.ask("n1", ReadRequest(KEY)).failure is Failure.UNAVAILABLE

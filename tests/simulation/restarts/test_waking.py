@@ -207,7 +207,6 @@ def test_an_eviction_right_after_the_pause_is_reported_too():
     assert stored(cluster) == reported(cluster, KEYS) == KEYS
 
 
-@pytest.mark.nightly(but=["no etcd"])
 @pytest.mark.parametrize("has_etcd", [True, False], ids=["etcd", "no etcd"])
 def test_so_is_each_missed_write_if_another_sleeper_gives_the_others_up(has_etcd):
     cluster, written = slept_through_a_stop(5, ("n1", "n2"), has_etcd=has_etcd)
