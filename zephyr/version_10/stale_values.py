@@ -27,6 +27,7 @@ from zephyr.protocol.model import Instant, NodeId, Version
 from zephyr.protocol.operations import CheckKeys, Fields, Message, RangePage, Refusal, Vouch, Vouched
 from zephyr.protocol.pages import SlotPart, pack_page, unpack_page
 from zephyr.protocol.peer import Status
+from zephyr.replication.loss.grades import PARTIAL, THINNED
 from zephyr.replication.repair.rebalancing import Rebalancing
 from zephyr.replication.repair.survey import DoubtedValue, Survey, keys_and_versions
 from zephyr.ring.record import RingRecord
@@ -247,15 +248,18 @@ class StaleValues:
     def _is_confirmed(self, said: list[int]) -> bool:
         if self._files_needed is None:
             return replies.KNOWN in said
-        has_files = 0 < self._files_needed <= 1 + said.count(replies.IN_FILE)
-        return replies.IN_SYNC in said or (has_files and replies.STAYED_WITHOUT not in said)
+        return replies.IN_SYNC in said or (self._has_enough_files(said) and replies.STAYED_WITHOUT not in said)
+
+    def _has_enough_files(self, said: list[int]) -> bool:
+        return 0 < (self._files_needed or 0) <= 1 + said.count(replies.IN_FILE)
 
     def _drop(self, value: DoubtedValue, *, is_outdated: bool) -> None:
         if self._store.drop_unconfirmed(value.slot, value.key, value.version) and not is_outdated:
             self.dropped_count += 1
             copies = self._rebalancing.audit.copies
             if self._files_needed is not None:
-                copies.thin_file(value.slot)
+                # If enough files have the value, a majority may have acknowledged it.
+                copies.thin_file(value.slot, PARTIAL if self._has_enough_files([*value.said.values()]) else THINNED)
             elif not copies.is_audited(value.slot):
                 copies.forget([value.slot])  # It must not seem to have come back with data that was lost.
 
