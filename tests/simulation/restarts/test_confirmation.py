@@ -31,6 +31,7 @@ from zephyr.api import keyspace
 from zephyr.protocol.model import Condition, Failure, InspectRequest, UpdateRequest
 from zephyr.protocol.peer import Operation
 from zephyr.replication.repair.hints import HintedHandoff
+from zephyr.ring.slots import key_slot
 
 pytestmark = pytest.mark.smoke
 
@@ -159,12 +160,12 @@ def test_the_values_of_a_removed_node_count_only_if_the_other_owners_confirm_the
 
 
 def test_a_new_owner_takes_no_value_that_only_the_owner_which_is_behind_confirms():
-    cluster = behind_forgotten_deletions(shutdown_delay=0.1)
+    cluster = behind_forgotten_deletions()
     cluster.start("n4")
-    cluster.leave("n2")
-    until_removed(cluster, "n2")
-    assert held(cluster, "n4", DELETED + KEPT) == KEPT
-    assert found_without(cluster, "n3") == KEPT
+    until_settled(cluster)
+    owned = [key for key in DELETED + KEPT if cluster.node("n4").rebalancing.owns(key_slot(key))]
+    assert held(cluster, "n4", owned) == [key for key in owned if key in KEPT] != owned
+    assert set(found_without(cluster, "n3")) == set(KEPT)
 
 
 def test_an_owner_that_remains_alone_drops_what_those_that_hand_over_do_not_confirm():
