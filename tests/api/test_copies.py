@@ -21,11 +21,11 @@ def ring_of(ids, replicas=3):
     return build_ring(map(RingMember, ids), replicas, 16)
 
 
-def a_node(*rings, dead=(), step="settled", lacking=(), is_checking=False):
+def a_node(*rings, dead=(), step="settled", lacking=(), is_loading=False):
     rows = [a_row(name, "", gossip="dead" if name in dead else "alive") for name in IDS]
     return SimpleNamespace(
         settings=SimpleNamespace(id="n1"), view=SimpleNamespace(members=rows, version=VERSION),
-        record=SimpleNamespace(step=step), is_checking_state=is_checking, rings=rings, lacking_slots=lambda: lacking,
+        record=SimpleNamespace(step=step), is_loading_state=is_loading, rings=rings, lacking_slots=lambda: lacking,
     )  # fmt: skip
 
 
@@ -82,5 +82,5 @@ async def test_the_previous_owners_count_while_a_member_joins():
 
 
 async def test_a_node_that_checks_its_state_file_is_no_copy():
-    node = a_node(ring_of(IDS[:3]), is_checking=True)
+    node = a_node(ring_of(IDS[:3]), is_loading=True)
     assert await count(node, said("n1", [1])) == [0, 0, SLOTS, 0]

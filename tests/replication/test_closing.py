@@ -5,7 +5,7 @@ import pytest
 from tests.support.replication.one_slot import IDS, KEY, OneSlot
 from tests.support.replication.replicas import StoreNode, at
 from zephyr.protocol.model import Failure, FlushMark, Instant, UpdateRequest, WriteRequest
-from zephyr.protocol.operations import WriteRecord
+from zephyr.protocol.operations import RepairRecord, WriteRecord
 from zephyr.replication.closing import INTERVAL_MAX_S, INTERVAL_MIN_S, LAG_MAX_S, LAG_MIN_S
 from zephyr.store.record import CLOCK_DRIFT_MAX_MS, VERSION_ZERO, record_version, version_after
 
@@ -75,13 +75,23 @@ def test_each_change_of_the_ring_closes_at_the_lag():
     assert (cluster.deliver(old, *IDS), cluster.deliver(recent, *IDS)) == ([], list(IDS))
 
 
-def test_a_write_that_was_accepted_before_the_closing_is_not_acknowledged_again():
+def test_a_write_that_was_accepted_before_the_closing_is_acknowledged_again_until_a_new_ring_closes():
     cluster = OneSlot(["n0"])
     record = cluster.write(b"value", "n0")
-    assert cluster.deliver(record, "n0") == ["n0"]
-    cluster["n0"].watermarks.close(record_version(record))
+    watermarks = cluster["n0"].watermarks
+    watermarks.close(record_version(record))
+    assert cluster.call("n0", WriteRecord(KEY, record)).applied
+    watermarks.closed_by_ring = watermarks.closed
     reply = cluster.call("n0", WriteRecord(KEY, record))
     assert (reply.applied, reply.newest > record) == (False, True)
+
+
+def test_nor_is_one_whose_copy_has_come_after_the_closing():
+    cluster = OneSlot(["n0", "n1"])
+    record = cluster.write(b"value", "n1")
+    cluster["n0"].watermarks.close(record_version(record))
+    assert cluster.call("n0", RepairRecord(KEY, record)).has_changed
+    assert not cluster.call("n0", WriteRecord(KEY, record)).applied
 
 
 @pytest.mark.parametrize("closed", [IDS, IDS[1:]], ids=["all owners", "the peers"])

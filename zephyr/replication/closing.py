@@ -80,4 +80,6 @@ class Closing:
         """
         if self._closed_s < inf and self._watermarks.is_in_force:
             passed_ms = round(1000 * (now.monotonic_s - self._closed_s))
-            self.close(min(self.proposal(now), version_after(self._closed_ms + passed_ms)), now)
+            version = min(self.proposal(now), version_after(self._closed_ms + passed_ms))
+            self.close(version, now)
+            self._watermarks.closed_by_ring = min(version, self._watermarks.closed)

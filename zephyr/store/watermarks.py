@@ -49,6 +49,8 @@ class Watermarks:
         self.is_in_force = True
         """False at cluster version 10, whose nodes verify nothing (`zephyr.version_10.stale_values`)."""
         self.closed: Version = VERSION_ZERO
+        self.closed_by_ring: Version = VERSION_ZERO
+        """The version at which the last change of the ring has closed."""
         self.verified: list[Version] = [VERSION_ZERO] * SLOTS
         """No slot is verified beyond `closed`."""
         self.forgotten_everywhere: Version = VERSION_ZERO
@@ -170,4 +172,4 @@ class Watermarks:
         self._fall = _Fall(forgotten, closed, now)
         self._limit_forgotten(limit)
         self.verified = [version if version <= limit else VERSION_ZERO for version in self.verified]
-        self.closed, self.highest = min(self.closed, limit), limit
+        self.closed, self.closed_by_ring, self.highest = min(self.closed, limit), min(self.closed_by_ring, limit), limit

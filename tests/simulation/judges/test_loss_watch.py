@@ -50,7 +50,12 @@ def stale_values(watch):
 
 def drop(cluster, node_id):
     for key in KEYS:
-        cluster.node(node_id).store.drop_value(key_slot(key), key)
+        drop_value(cluster.node(node_id).store, key)
+
+
+def drop_value(store, key):
+    if record := store.values.get(key_slot(key), key):
+        store.values.remove(key_slot(key), key, record)
 
 
 def exit_without_a_handoff(cluster, node_id, after_s=0.0):
@@ -135,7 +140,7 @@ def test_the_kill_of_its_heirs_excuses_a_former_owners_copy_only_if_it_was_hande
     while watch.record.holder_ids != ("n2", "n3"):
         cluster.wait(0.001)
         for key, heir in heirs.items():
-            cluster.node(heir).store.drop_value(key_slot(key), key)
+            drop_value(cluster.node(heir).store, key)
         watch.look()
     cluster.restart("n2", "n3")
     assert set(KEYS) - misses(watch).keys() == heirs.keys()

@@ -22,13 +22,13 @@ def keep_busy(client, monkeypatch):
 
 def keep_restoring(client, monkeypatch):
     """Only its answers claim that, because it has no state file to check."""
-    node, is_checking = client.cluster.node(client.first), Restore.is_checking
+    node, is_loading = client.cluster.node(client.first), Restore.is_loading
     serve = node.serve_peer
 
     def serve_while_restoring(*call):
-        monkeypatch.setattr(Restore, "is_checking", True)
+        monkeypatch.setattr(Restore, "is_loading", True)
         answer = serve(*call)
-        monkeypatch.setattr(Restore, "is_checking", is_checking)
+        monkeypatch.setattr(Restore, "is_loading", is_loading)
         return answer
 
     monkeypatch.setattr(node, "serve_peer", serve_while_restoring)
