@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from zephyr.config import SLOTS
+from zephyr.protocol.slot_states import STATE_BYTES_MAX
 from zephyr.store.large.head import body_bytes
 from zephyr.store.ranges import POSITIONS, range_positions
 from zephyr.store.state_file import GHOST_ROW_BYTES
@@ -16,6 +17,8 @@ ENTRY_BYTES: Final = 15
 """What msgpack adds to a short entry, with its database and its time of use."""
 RANGE_BYTES: Final = 24
 """What msgpack adds around the entries and ghosts of a range."""
+SLOT_BYTES: Final = 3
+"""The number of a slot in the list of those that share a state."""
 MARGIN_SHARE: Final = 1 / 32
 FIXED_BYTES: Final = 16 << 10
 """These two cover the longer lengths of long entries, the prefixes of blocks, and the writes until the stop."""
@@ -29,7 +32,7 @@ class StateSize:
 
     def __init__(self, store: Store, header_bytes: int) -> None:
         self._store = store
-        # Unchecked pages count first. One that is stored meanwhile then counts twice, and is not missed.
+        # Pages that are not stored yet count first. One that is stored meanwhile then counts twice, and is not missed.
         self._bytes = header_bytes + store.memory.restored_bytes + store.ghosts * GHOST_ROW_BYTES
 
     @property
@@ -49,6 +52,15 @@ class StateSize:
                 if work >= SLICE_WORK:
                     work = 0
                     yield
+        yield from self._add_states()
+
+    def _add_states(self) -> Iterator[None]:
+        watermarks, states = self._store.watermarks, set[bytes]()
+        for first in range(0, SLOTS, SLICE_WORK // 2):
+            slots = range(first, min(first + SLICE_WORK // 2, SLOTS))
+            states.update([watermarks.forgotten(slot) + watermarks.verified[slot] for slot in slots])
+            yield
+        self._bytes += SLOT_BYTES * SLOTS + STATE_BYTES_MAX * len(states)
 
     def _add(self, leaf: int) -> int:
         """Add a range, and return the number of its entries."""

@@ -151,7 +151,7 @@ def test_only_a_node_that_lags_lets_its_slices_wait_for_any_call_to_etcd(lag_s):
     assert ("new" in node.record.ids) == (lag_s == 0)
 
 
-def test_a_state_file_is_not_checked_with_all_members_again_and_again_while_one_is_late():
+def test_a_restarted_node_does_not_ask_all_members_again_and_again_while_one_is_late():
     simulation = SlowNodes(1)
     simulation.settings = replace(simulation.settings, state_dir="state", shutdown_delay=1.0)
     ids = [f"n{number:02}" for number in range(13)]
@@ -169,4 +169,6 @@ def test_a_state_file_is_not_checked_with_all_members_again_and_again_while_one_
     seen = watched(simulation, "n00")
     simulation.run_until(19)
     calls = [effect for _, effects in seen for effect in effects if type(effect) is SendPeer]
-    assert 12 <= sum(call.operation == Operation.VOUCH for call in calls) <= 2 * 4 * 5 + 12
+    asked = [call.node_id for call in calls if call.operation == Operation.PULL_RANGES]
+    assert set(asked) == {"n12"}
+    assert len(asked) <= 2 * 5
