@@ -1,10 +1,12 @@
 """A fetched slot counts only after its previous owners have confirmed all that it holds."""
 
 import pytest
+from msgspec import ValidationError
 
 from tests.support.replication.one_slot import IDS, KEY, OTHER_KEY, SLOT, OneSlot
 from zephyr.membership.warm_restart import StateFileValidity
 from zephyr.protocol.model import FlushMark
+from zephyr.protocol.operations import CompareTree, PullRanges, RepairRecord, TreeDigests
 from zephyr.protocol.peer import Operation, Status
 from zephyr.protocol.slot_states import IN_SYNC, RESUMED, UNTRUSTED
 from zephyr.replication.closing import LAG_MAX_S
@@ -298,3 +300,64 @@ def test_a_flush_whose_mark_has_ended_since_the_file_was_saved_is_forgotten():
     cluster.wait(7200)
     node = cluster.restart("n1", file)
     assert (node.store.stored(SLOT, KEY), node.forgotten) == (None, mark.version)
+
+
+def test_a_value_that_was_written_during_the_fetch_is_not_verified_beyond_its_forgotten_deletion():
+    cluster = OneSlot()
+    cluster.restart("n0")
+    cluster.wait(1)
+    cluster.write(b"value", *IDS)
+    cluster.wait(1)
+    cluster.delete_and_forget("n1", "n2")
+    cluster.wait(LAG_MAX_S + 10)
+    cluster.check("n0")
+    assert cluster.read("n1", "n0") is None
+
+
+def test_a_later_ring_does_not_make_an_emptied_slot_drop_what_was_written_since_the_restart():
+    cluster = OneSlot()
+    cluster.silent.add("n2")
+    cluster.restart("n0")
+    cluster.restart("n1")
+    cluster.wait(1)
+    for writer, reader, key in ("n1", "n0", OTHER_KEY), ("n0", "n1", OTHER_KEY + b"2"):
+        cluster.write(b"other", writer, key=key)
+        assert not cluster.try_check(reader)
+    cluster.write(b"value", "n0", "n1")
+    cluster.wait(5)
+    cluster.change(lost=("n2",))
+    for node_id in ["n0", "n1"] * 60:
+        cluster.try_check(node_id, 1)
+    cluster.settle()
+    assert cluster.read("n0", "n1") == b"value"
+
+
+@pytest.mark.parametrize("how", ["removed", "restarted"])
+def test_a_source_that_was_still_empty_is_asked_again_if_the_last_earlier_owner_is_lost(how):
+    cluster = with_value()
+    cluster.change(put=("n3", "n4"), lost=("n1", "n2"))
+    cluster.silent.add("n0")
+    assert not cluster.try_check("n4")
+    cluster.silent.discard("n0")
+    cluster.check("n3")
+    if how == "removed":
+        cluster.change(put=("n5",), lost=("n0",))
+    else:
+        cluster.restart("n0")
+        cluster["n4"].rebalancing.on_restart_of_peer(cluster.now)
+    cluster.check("n4")
+    assert cluster["n4"].value == b"value"
+
+
+@pytest.mark.parametrize(
+    ("kind", "fields"),
+    [
+        (CompareTree, ("n0", (0,), bytes(15))),
+        (PullRanges, (bytes(20), b"", True, False, False, b"1")),
+        (RepairRecord, (KEY, b"", False, bytes(8))),
+        (TreeDigests, ((b"",), bytes(16), bytes(16), b"1")),
+    ],
+)
+def test_a_part_of_a_version_is_refused(kind, fields):
+    with pytest.raises(ValidationError, match="not a version"):
+        kind.decode(fields)

@@ -103,3 +103,25 @@ def test_a_caller_with_an_older_ring_learns_of_the_newer_one():
     cluster.record = older
     for request in CheckKeys((), b""), Vouch((), b"", ""), AskForgotten(0, False, "pause"):
         assert cluster.call("n0", request).status == Status.OTHER_RING
+
+
+def test_a_key_that_was_deleted_during_a_removal_stays_deleted_if_the_upgrade_is_finished_meanwhile():
+    cluster = OneSlot(version=10)
+    cluster.write(b"value", *cluster.nodes)
+    removed = cluster.nodes.pop("n0")
+    cluster.change(lost=("n0",))
+    for node_id in "n1", "n2":
+        cluster.check(node_id)
+    cluster.settle()
+    cluster.delete_and_forget("n1", "n2")
+    cluster.wait(100)
+    cluster.use(cluster.record.upgrade("n1", 11))
+    cluster.wait(100)
+    cluster.silent.clear()
+    cluster.nodes["n0"] = removed
+    removed.follow(cluster.record, cluster.now)
+    removed.finish_scan(cluster.now)
+    cluster.change(put=("n0",))
+    cluster.check("n0")
+    cluster.settle()
+    assert (removed.value, cluster.read("n1", "n0")) == (None, None)

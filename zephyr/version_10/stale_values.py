@@ -152,7 +152,8 @@ class StaleValues:
             self._on_return(began_unix_ms, now)
 
     def _on_return(self, since_unix_ms: int, now: Instant) -> None:
-        if self._record is not None and applies_to(self._record) and self._record.config.replicas > 1:
+        # The ring in use counts, and not the newest record: the others may have finished the upgrade meanwhile.
+        if self._record is not None and not self._store.watermarks.is_in_force and self._record.config.replicas > 1:
             self._since_unix_ms = min(since_unix_ms, self._since_unix_ms) if self._unsearched else since_unix_ms
             self._since_unix_ms = self._since_unix_ms or since_unix_ms
             self._files_needed = self._files_needed if self.unchecked.slots else None

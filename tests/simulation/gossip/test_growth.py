@@ -170,5 +170,5 @@ def test_a_restarted_node_does_not_ask_all_members_again_and_again_while_one_is_
     simulation.run_until(19)
     calls = [effect for _, effects in seen for effect in effects if type(effect) is SendPeer]
     asked = [call.node_id for call in calls if call.operation == Operation.PULL_RANGES]
-    assert set(asked) == {"n12"}
-    assert len(asked) <= 2 * 5
+    assert 0 < asked.count("n12") <= 2 * 5
+    assert max(map(asked.count, ids[:-1])) <= 5

@@ -227,7 +227,7 @@ def test_an_owner_that_gets_no_requests_is_asked_for_a_body_that_no_other_has(cl
     for node_id in (client.first, client.third):
         cluster.node(node_id).store.lose(slot, KEY)
     third.coordinator.context.placements.set_unreachable(frozenset([client.second]))
-    third.rebalancing.transfers.take(slot, KEY, head, cluster.instant(), is_needed=True)
+    third.rebalancing.transfers.take(slot, KEY, head, cluster.instant(), verified=b"", is_needed=True)
     assert held(third) is None
     cluster.until(lambda: held(third) == FIELDS, within_s=0.5)
     assert third.coordinator.context.placements.of(slot).unreachable == (client.second,)

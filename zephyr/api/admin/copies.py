@@ -23,7 +23,7 @@ LACKING_PATH = "/debug/lacking"
 
 
 def lacking_page(node: NodeView) -> Lacking:
-    """Return the slots that this node has not fetched yet. While its state file is checked, all slots count."""
+    """Return the slots that this node has not fetched yet. While its state file is loaded, all slots count."""
     slots = ALL_SLOTS if node.is_loading_state else _as_bits(node.lacking_slots())
     return {"slots": slots.to_bytes(SLOTS // 8).hex(" ", PART_SLOTS // 8).split()}
 

@@ -28,7 +28,7 @@ class OwnSlots:
         that is lost with it, so the sources must close there too.
         """
         self.began: Version = b""
-        """When this node began to fetch the slots whose checks are open. Empty without any."""
+        """When this node last began to fetch slots, while any of their checks is open. Otherwise empty."""
         self.late_writes: set[Version] = set()
         """The older versions that coordinators have written here since then. An emptied slot keeps them."""
         self._standing = standing

@@ -134,7 +134,7 @@ class SavedPages:
                 self._newest_left_out[slot] = max(version, self._newest_left_out.get(slot, b""))
 
     def keep_body(self, state: bytes, body: Body) -> None:
-        """Hold the body of a large collection. It needs no check, because only a head can make it a key's value."""
+        """Hold the body of a large collection. Only a head can make it a key's value."""
         if state not in self._bodies:
             self._bodies[state] = body.entries.size_bytes
             self._store.bodies.offer_saved(state, body)

@@ -68,10 +68,10 @@ class _Sent:
 
 
 _Evidence: TypeAlias = tuple[
-    Owners, tuple[SlotState | None, ...], tuple[Version | None, ...], SlotState | None, Version
+    Owners, tuple[SlotState | None, ...], tuple[Version | None, ...], SlotState | None, Version, Version
 ]
-"""The owners, the state and the `known` of each source, this node's own vote, and what it has forgotten if
-any value has entered past the gate."""
+"""The owners, the state and the `known` of each source, this node's own vote, when it began, and what it
+has forgotten if any value has entered past the gate."""
 
 
 class SlotChecks:
@@ -86,6 +86,8 @@ class SlotChecks:
         on_passed: Callable[[list[int]], None],
     ) -> None:
         self.open: set[int] = set()
+        self._began: dict[int, Version] = {}
+        """When this node began to fetch each of them."""
         self.pending: set[int] = set()
         """Those of the open slots that are not in sync. The others are handed over."""
         self._past_gate = transfers.past_gate
@@ -130,6 +132,7 @@ class SlotChecks:
         opened = [slot for slot in slots if slot not in self.open] if self._watermarks.is_in_force else []
         self._values.cancel(opened)
         self.open.update(opened)
+        self._began.update(dict.fromkeys(opened, self._own_slots.began))
         self.pending.update([] if is_in_sync else opened)
         self._untrusted.update([] if is_trusted else opened)
         own = self._sent.setdefault(self._id, _Sent())
@@ -149,11 +152,12 @@ class SlotChecks:
             found.difference_update(slots)
         if not self.open:
             self.open.clear()  # A set keeps its table otherwise.
-            self._sent, self._checked = {}, {}
+            self._sent, self._checked, self._began = {}, {}, {}
             return
         for sent in self._sent.values():
             sent.remove(slots)
-        for slot in slots if self._checked else ():
+        for slot in slots:
+            self._began.pop(slot, None)
             self._checked.pop(slot, None)
 
     def take_values(self, source: NodeId, states: dict[int, SlotState], known: dict[int, Version]) -> None:
@@ -208,8 +212,8 @@ class SlotChecks:
             own = None if slot in self._untrusted else self._own_slots.state(slot)
             states, known = tuple([it.get(slot) for it in completes]), tuple([it.get(slot) for it in knowns])
             doubt = watermarks.forgotten(slot) if slot in self._past_gate else b""
-            alike.setdefault((holders.owners(slot), states, known, own, doubt), []).append(slot)
-        for (owners, states, known, own, _), group in alike.items():
+            alike.setdefault((holders.owners(slot), states, known, own, self._began[slot], doubt), []).append(slot)
+        for (owners, states, known, own, _, _), group in alike.items():
             by_owner = {senders[at]: state for at, state in enumerate(states) if state is not None}
             if own is not None:
                 by_owner[self._id] = own
@@ -239,6 +243,9 @@ class SlotChecks:
             self._pass(slots, closed)
             return
         below, is_confirmed = self._inherit(slots, voters, states, known)
+        if below > self._began[slots[0]]:
+            # A value that was written here since then is in no `known`, and its deletion may be forgotten by now.
+            closed = min(closed, self._began[slots[0]])
         if not voters.ids:
             kept = {slot for slot in slots if self._has_only_copy(slot, known)}
             audit.note_emptied([slot for slot in slots if slot not in kept], has_dropped=self._id in known)
@@ -262,7 +269,7 @@ class SlotChecks:
         """
         watermarks = self._watermarks
         forgotten = sorted([states[voter].forgotten for voter in voters.ids])
-        below = forgotten[voters.need - 1] if forgotten else self._own_slots.began
+        below = forgotten[voters.need - 1] if forgotten else self._began[slots[0]]
         self._transfers.closing.note_forgotten(below if forgotten else VERSION_ZERO)
         confirming = [voter for voter in voters.ids if self._confirms_all(voter, states[voter], known)]
         for slot in slots if below > VERSION_ZERO else []:

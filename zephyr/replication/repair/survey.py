@@ -5,7 +5,7 @@ under way at a time. An owner that does not answer is left out for a while, so t
 """
 
 from collections import deque
-from collections.abc import Callable, Container, Iterable
+from collections.abc import Callable, Collection, Container, Iterable
 from functools import partial
 from math import inf
 from typing import Final, Protocol
@@ -114,9 +114,10 @@ class Survey:
         """Search these slots, none of which is under way."""
         self._slots.update(dict.fromkeys(slots, 0))
 
-    def remove(self, slots: Container[int]) -> None:
+    def remove(self, slots: Collection[int]) -> None:
         """Give up these slots. The judge hears no more of them."""
-        self._slots = {slot: position for slot, position in self._slots.items() if slot not in slots}
+        for slot in slots:
+            self._slots.pop(slot, None)
         self._searched = [slot for slot in self._searched if slot not in slots]
         self._found = deque([value for value in self._found if value.slot not in slots])
         self._page = [value for value in self._page if value.record or value.slot not in slots]

@@ -125,7 +125,7 @@ class ValueCheck:
     def _decide_slot(self, slot: int, values: list[DoubtedValue], now: Instant) -> list[NodeId]:
         """Return the lost owners, if one of them may have had a value that is dropped."""
         audit, doubt = self._audit, None if values[0].record else self.doubts[slot]
-        states = {owner: found[slot] for owner, found in self._states.items() if slot in found}
+        states = {owner: self._states[owner][slot] for owner in values[0].said if slot in self._states[owner]}
         closed = min([state.closed for state in states.values()], default=self._store.watermarks.closed)
         states[self._id] = self._own_slots.state(slot)
         owners = audit.holders.owners(slot)
