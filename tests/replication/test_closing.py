@@ -9,6 +9,8 @@ from zephyr.protocol.operations import RepairRecord, WriteRecord
 from zephyr.replication.closing import INTERVAL_MAX_S, INTERVAL_MIN_S, LAG_MAX_S, LAG_MIN_S
 from zephyr.store.record import CLOCK_DRIFT_MAX_MS, VERSION_ZERO, record_version, version_after
 
+pytestmark = pytest.mark.smoke
+
 NOW = at(10_000)
 
 

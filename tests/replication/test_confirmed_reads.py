@@ -9,6 +9,8 @@ from zephyr.protocol.peer import Operation
 from zephyr.replication.queries.confirmations import SlotsSaid
 from zephyr.store.record import record_value, record_version, version_after
 
+pytestmark = pytest.mark.smoke
+
 SCAN = ScanRequest(b"", 10, ScanCursor(SLOT, b"", 1), end_slot=SLOT + 1)
 COUNT = ScanRequest(b"", 10, ScanCursor(SLOT, b"", 1), is_counting=True, end_slot=SLOT + 1)
 INSPECT = InspectRequest(0, (KEY,))

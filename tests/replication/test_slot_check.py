@@ -15,6 +15,8 @@ from zephyr.replication.repair.survey import LEFT_OUT_S
 from zephyr.ring.record import AdminCommands
 from zephyr.store.record import record_version, version_after, version_unix_ms
 
+pytestmark = pytest.mark.smoke
+
 
 def with_value(*ids, **settings):
     cluster = OneSlot(**settings)

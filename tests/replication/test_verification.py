@@ -11,6 +11,8 @@ from zephyr.replication.closing import LAG_MAX_S
 from zephyr.replication.repair.value_check import NEWER_VERSION, NO_VALUE, OLDER_VALUE, SAME_VALUE, SlotDoubt
 from zephyr.store.record import VERSION_ZERO, record_version, version_unix_ms
 
+pytestmark = pytest.mark.smoke
+
 
 def with_value(**settings):
     cluster = OneSlot(**settings)

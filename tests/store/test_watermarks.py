@@ -10,6 +10,8 @@ from zephyr.store.record import VERSION_MAX, VERSION_ZERO, pack_record, version_
 from zephyr.store.store import GHOSTS_TAKEN_KEYS_MAX
 from zephyr.store.watermarks import Watermarks
 
+pytestmark = pytest.mark.smoke
+
 KEY = b"{slot}key"
 SLOT, OTHER = key_slot(KEY), 1
 HOUR_S = 3600

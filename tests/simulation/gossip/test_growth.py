@@ -11,6 +11,7 @@ from zephyr.gossip.discovery import JOIN_ADDRESSES_MAX
 from zephyr.protocol.events import DatagramReceived, LoopLagged, OpenStream, PeerAnswered, PeerConnected, SendPeer
 from zephyr.protocol.model import WriteRequest
 from zephyr.protocol.peer import Operation
+from zephyr.replication.repair.rebalancing import OLDER_RING_RETRY_S
 
 
 def settled(node_count: int) -> SlowNodes:
@@ -170,5 +171,5 @@ def test_a_restarted_node_does_not_ask_all_members_again_and_again_while_one_is_
     simulation.run_until(19)
     calls = [effect for _, effects in seen for effect in effects if type(effect) is SendPeer]
     asked = [call.node_id for call in calls if call.operation == Operation.PULL_RANGES]
-    assert 0 < asked.count("n12") <= 2 * 5
+    assert 0 < asked.count("n12") <= 2 / OLDER_RING_RETRY_S + 1
     assert max(map(asked.count, ids[:-1])) <= 5

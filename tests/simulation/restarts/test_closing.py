@@ -16,8 +16,6 @@ from zephyr.protocol.model import ReadRequest, WriteRequest
 from zephyr.protocol.peer import Operation
 from zephyr.store.record import record_value, version_after
 
-pytestmark = pytest.mark.smoke
-
 HOUR_MS = 3_600_000
 
 
@@ -77,6 +75,7 @@ def test_a_write_that_arrives_after_the_owners_have_closed_succeeds():
     assert [value_of(cluster, key) for key in keys] == [b"late", b"late"]
 
 
+@pytest.mark.smoke
 def test_a_late_write_that_was_read_does_not_undo_a_later_one():
     cluster, [ticket], release = with_writes_behind_the_closed_version(KEPT[:1])
     assert value_of(cluster, KEPT[0]) == b"late"

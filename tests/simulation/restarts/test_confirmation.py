@@ -33,8 +33,6 @@ from zephyr.protocol.peer import Operation
 from zephyr.replication.repair.hints import HintedHandoff
 from zephyr.ring.slots import key_slot
 
-pytestmark = pytest.mark.smoke
-
 
 @pytest.fixture(autouse=True)
 def no_hints(monkeypatch):
@@ -89,6 +87,7 @@ def cut(cluster):
 
 
 @pytest.mark.parametrize("fault", [pause, cut])
+@pytest.mark.smoke
 def test_no_request_sees_a_key_that_was_deleted_with_many_others_during_a_short_fault(fault):
     cluster = unrepaired_cluster(lease_ttl=10.0)
     ring = cluster.node("n1").record
@@ -151,6 +150,7 @@ def test_the_values_of_an_outdated_file_count_only_if_the_other_owners_confirm_t
 # --- the ring changes -----------------------------------------------------------------------------------
 
 
+@pytest.mark.smoke
 def test_the_values_of_a_removed_node_count_only_if_the_other_owners_confirm_them():
     cluster = unrepaired_cluster()
     sleep_until_removed(cluster, "n1")
@@ -180,6 +180,7 @@ def test_an_owner_that_remains_alone_drops_what_those_that_hand_over_do_not_conf
 # --- two owners are lost --------------------------------------------------------------------------------
 
 
+@pytest.mark.smoke
 def test_an_owner_that_decides_alone_keeps_its_values_and_reports_when_the_others_were_last_heard():
     cluster = unrepaired_cluster()
     lost_ms = cluster.instant().unix_ms

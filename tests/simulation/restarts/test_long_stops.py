@@ -19,8 +19,6 @@ from zephyr.protocol.events import EvictionRequested
 from zephyr.protocol.model import CLUSTER_VERSION_MAX, CLUSTER_VERSION_MIN, FlushRequest, ReadRequest
 from zephyr.store.flush_marks import FlushMarks
 
-pytestmark = pytest.mark.smoke
-
 GRACE_S = 3.0
 SHORT_TIMERS = {"restart_grace": GRACE_S, "lease_ttl": 3.0, "evict_after": 1.0}
 

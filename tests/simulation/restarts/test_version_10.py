@@ -28,8 +28,6 @@ from zephyr.protocol.peer import Operation
 from zephyr.replication.closing import INTERVAL_MAX_S
 from zephyr.replication.repair.hints import HintedHandoff
 
-pytestmark = pytest.mark.smoke
-
 
 @pytest.fixture(autouse=True)
 def no_hints(monkeypatch):
