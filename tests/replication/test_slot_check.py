@@ -363,3 +363,14 @@ def test_a_source_that_was_still_empty_is_asked_again_if_the_last_earlier_owner_
 def test_a_part_of_a_version_is_refused(kind, fields):
     with pytest.raises(ValidationError, match="not a version"):
         kind.decode(fields)
+
+
+def test_a_hand_over_keeps_no_value_in_doubt_if_the_departing_owner_falls_silent():
+    cluster = with_value()
+    cluster.delete_and_forget("n1", "n2")
+    cluster.silent.add("n2")
+    cluster.change(remove=("n2",))
+    for node_id in "n0", "n1":
+        assert cluster.try_check(node_id, 2000)
+    cluster.settle()
+    assert cluster.read("n0", "n1") is None

@@ -20,6 +20,7 @@ usual case, and costs no request. Otherwise the values are checked one by one (`
 A slot from a current state file, and one that gets fewer owners, pass the same check with this node's own vote.
 """
 
+from collections import Counter
 from collections.abc import Callable, Collection, Iterable
 from math import inf
 from typing import Final, TypeAlias
@@ -40,6 +41,8 @@ SLICE_SLOTS: Final = 1024
 """Slots that one slice judges, in about 3 ms."""
 RETRY_S: Final = 0.5
 """Pause before a slot is judged again, because an owner has not answered about its values."""
+HAND_OVER_TRIES: Final = 3
+"""A hand-over cannot wait for ever. Nor can it keep values in doubt, which fewer owners would then confirm."""
 
 _ADMITTED: Final = ""
 """Stands for the senders of the values that have come by a write, a hint or a read's repair."""
@@ -104,6 +107,7 @@ class SlotChecks:
         self._sent: dict[NodeId, _Sent] = {}
         self._due: set[int] = set()
         self._postponed: set[int] = set()
+        self._tries: Counter[int] = Counter()
         self._retry_s = inf
         self._checked: dict[int, Version] = {}
         """The slots whose values are being checked one by one -> the version at which their voters have closed."""
@@ -152,12 +156,13 @@ class SlotChecks:
             found.difference_update(slots)
         if not self.open:
             self.open.clear()  # A set keeps its table otherwise.
-            self._sent, self._checked, self._began = {}, {}, {}
+            self._sent, self._checked, self._began, self._tries = {}, {}, {}, Counter()
             return
         for sent in self._sent.values():
             sent.remove(slots)
         for slot in slots:
             self._began.pop(slot, None)
+            self._tries.pop(slot, None)
             self._checked.pop(slot, None)
 
     def take_values(self, source: NodeId, states: dict[int, SlotState], known: dict[int, Version]) -> None:
@@ -256,8 +261,9 @@ class SlotChecks:
         else:
             self._checked.update(dict.fromkeys(slots, closed))
             doubts = {slot: SlotDoubt(min(known.values()), below, self._on_checked) for slot in slots}
-            for doubt in doubts.values():
-                doubt.is_emptied = not voters.ids
+            self._tries.update([slot for slot in slots if slot not in self.pending])
+            for slot, doubt in doubts.items():
+                doubt.is_emptied, doubt.is_last_try = not voters.ids, self._tries[slot] >= HAND_OVER_TRIES
             self._values.begin(doubts)
 
     def _inherit(
@@ -292,11 +298,11 @@ class SlotChecks:
         closed = self._checked.pop(slot)
         if doubt.is_decided:
             self._pass([slot], closed)
-        elif slot in self._untrusted:
+        elif slot in self._untrusted or slot not in self.pending:
             self._postponed.add(slot)
             self._retry_s = min(self._retry_s, now.monotonic_s + RETRY_S)
         else:
-            self._pass([slot], VERSION_ZERO)  # It has held its values before. Reads and anti-entropy judge them.
+            self._pass([slot], VERSION_ZERO)  # It is from a state file. Reads and anti-entropy judge its values.
 
     def _pass(self, slots: list[int], closed: Version) -> None:
         """Let slots count. Their values are verified up to the version at which the voters have closed."""

@@ -49,6 +49,8 @@ class SlotDoubt:
         """The version up to which the kept ones are verified."""
         self.is_emptied = False
         """Whether no owner was left to decide. The writes that were under way then stay, although they are older."""
+        self.is_last_try = False
+        """Whether an owner that does not answer counts as lost."""
         self.is_decided = True
 
 
@@ -131,6 +133,7 @@ class ValueCheck:
         owners = audit.holders.owners(slot)
         voters = voters_of(self._transfers.settings, states, owners, audit.lost)
         is_anybody_silent = any(owner not in states and owner not in audit.lost for owner in owners)
+        is_anybody_silent = is_anybody_silent and not (doubt is not None and doubt.is_last_try)
         may_decide = not (voters.are_too_few and is_anybody_silent)
         was_held = False
         for value in values:
