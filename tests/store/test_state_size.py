@@ -3,7 +3,9 @@
 import pytest
 
 from tests.support.store.state_pieces import NOW_MS, filled, pieces_of
+from zephyr.config import SLOTS
 from zephyr.protocol.keys import DatabaseKey
+from zephyr.replication.repair.own_slots import OwnSlots
 from zephyr.ring.slots import key_slot
 from zephyr.store.state_size import FIXED_BYTES, StateSize
 
@@ -32,11 +34,11 @@ def test_the_bound_is_a_little_above_the_file(kind, is_used):
     store, records = filled(KINDS[kind]())
     for key in records if is_used else ():
         store.get(key_slot(key), key, NOW_MS + 5000)
-    file_bytes = sum(map(len, pieces_of(store)))
+    file_bytes = sum(map(len, pieces_of(store))) + len(OwnSlots(store).pack(range(SLOTS)))
     assert file_bytes <= bound_of(store) <= 1.04 * file_bytes + 32 * len(records) + FIXED_BYTES
 
 
-def test_pages_that_wait_for_their_check_count():
+def test_pages_that_wait_to_be_stored_count():
     store, _ = filled({})
     store.memory.restored_bytes = 1 << 20
     assert bound_of(store) > 1 << 20
