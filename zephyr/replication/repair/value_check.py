@@ -10,7 +10,8 @@ them has forgotten more, it confirms only the values that it holds itself, and s
     otherwise                                            dropped
 
 A dropped value was deleted, or was the last copy of a cold key. But if one of its owners is lost, it may also be an
-acknowledged write that only that owner and the holder had. Its slot is then reported.
+acknowledged write that only that owner and the holder had. Its slot is then reported, unless the cache evicts:
+the last copy of a cold key looks the same, and is common there.
 
 A new owner's copy that the store has not admitted is checked in the same way, and stored if it is confirmed.
 """
@@ -121,7 +122,7 @@ class ValueCheck:
                 missing.update(lost)
         self._states = {}
         self._transfers.progress += 1
-        if at_risk:
+        if at_risk and not self._store.has_evicted:
             self._audit.report_unconfirmed(at_risk, missing, now)
 
     def _decide_slot(self, slot: int, values: list[DoubtedValue], now: Instant) -> list[NodeId]:
