@@ -87,7 +87,7 @@ async def test_a_node_without_room_for_its_file_warns_and_then_hands_off(start_c
     cluster = await start_cluster(3, "--state-dir", str(folder), etcd=False)
     first, second, third = cluster.nodes
     for number in range(40):
-        await cluster.request(first, "PUT", f"/kv/{number}?w=all", incompressible(49_000))
+        await cluster.request(first, "PUT", f"/kv/{number}?w=all", incompressible(47_700))
 
     async def findings():
         health = json.loads((await cluster.request(first, "GET", "/cluster/health"))[1])
