@@ -3,7 +3,6 @@
 import pytest
 
 from tests.support.replication.one_slot import IDS, KEY, OTHER_KEY, SLOT, OneSlot
-from zephyr.protocol.loss_report import has_slot
 from zephyr.protocol.operations import AskForgotten, CheckKeys, CompareTree, Fetch, ReadRecord, Vouch
 from zephyr.protocol.peer import Operation, Status
 from zephyr.replication.repair.merkle import ROOT
@@ -91,7 +90,7 @@ def test_a_member_has_forgotten_where_it_dropped_a_ghost_since_and_everywhere_if
 
     def forgotten(ago_s):
         slots = cluster.call("n1", AskForgotten(cluster.now.unix_ms - 1000 * ago_s, False, "pause")).slots
-        return [bool(has_slot(slots, slot)) for slot in (SLOT, 0)]
+        return [bool(int.from_bytes(slots, "little") >> slot & 1) for slot in (SLOT, 0)]
 
     assert [forgotten(ago_s) for ago_s in (5, 15, 500)] == [[False, False], [True, False], [True, True]]
 

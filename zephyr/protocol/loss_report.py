@@ -91,13 +91,8 @@ def slot_set(slots: Iterable[int]) -> int:
 
 
 def as_bits(slots: int) -> bytes:
-    """Return a set in the form for `has_slot`: a bit for each slot, or no bytes if it is empty."""
+    """Return a set as bytes: a bit for each slot, or no bytes if it is empty."""
     return slots.to_bytes(SLOTS // 8, "little") if slots else b""
-
-
-def has_slot(bits: bytes, slot: int) -> bool:
-    """Return whether a set has a slot. A shift of the integer would copy all of it."""
-    return len(bits) > 0 and bits[slot >> 3] >> (slot & 7) & 1 == 1
 
 
 def slot_share(slots: int) -> float:
