@@ -62,6 +62,8 @@ def _has_unconfirmed(world: World) -> bool:
 
 
 def _has_unheard(world: World) -> bool:
-    """Return whether a node has yet to hear that an owner is back. Without etcd, only gossip tells it."""
-    rows = [row for node in world.running().values() for row in node.view.members]
-    return any(row.in_ring and row.gossip == "left" for row in rows)
+    """Return whether a node has yet to hear that an owner is back. Without its lease, only gossip tells it."""
+    running = world.running()
+    if any(row.in_ring and row.gossip == "left" for node in running.values() for row in node.view.members):
+        return True
+    return any(item in running for node in running.values() for item in node.coordinator.routes.placements.unreachable)
