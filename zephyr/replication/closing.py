@@ -10,6 +10,9 @@ most half of the time for which the owners remember, and the interval between tw
 
 A node closes only at a version that two clocks accept: a peer has asked for it, or has answered with it. By its own
 clock alone, a node that is an hour ahead would refuse every write.
+
+A promise binds only the owners of the ring. Two owners that were cut off together and removed could still close each
+other, while their successors acknowledge writes. So the clock of a check stands still without the ownership lease.
 """
 
 from math import inf
@@ -40,6 +43,9 @@ class Closing:
         self._closed_ms = 0
         self._closed_s = inf
         """The time of the version at which this node last closed, and the monotonic second at which it did."""
+        self._lease_until_s = inf
+        self._owner_unix_ms = 0
+        """The last time at which this node was seen to have the ownership lease."""
 
     @property
     def has_forgotten(self) -> bool:
@@ -62,10 +68,23 @@ class Closing:
         """Return the time from the start of one round of anti-entropy to the start of the next."""
         return min(max(self._remembered_s(now) / 4, INTERVAL_MIN_S), INTERVAL_MAX_S)
 
+    def follow_lease(self, until_s: float, now: Instant) -> None:
+        """Take note of the end of the ownership lease (`zephyr.membership.ownership`)."""
+        self._lease_until_s = until_s
+        if now.monotonic_s < until_s:
+            self._owner_unix_ms = now.unix_ms
+
     def proposal(self, now: Instant) -> Version:
-        """Return the version at which a check asks the owners to close; empty at cluster version 10."""
+        """Return the version at which a check asks the owners to close, and up to which it may verify.
+
+        It is empty at cluster version 10.
+        """
+        has_lease = now.monotonic_s < self._lease_until_s
+        return self._lagging(now.unix_ms if has_lease else min(self._owner_unix_ms, now.unix_ms), now)
+
+    def _lagging(self, unix_ms: int, now: Instant) -> Version:
         lag_s = min(max(self._remembered_s(now) / 2, LAG_MIN_S), LAG_MAX_S)
-        return version_after(max(0, now.unix_ms - round(1000 * lag_s))) if self._watermarks.is_in_force else b""
+        return version_after(max(0, unix_ms - round(1000 * lag_s))) if self._watermarks.is_in_force else b""
 
     def close(self, version: Version, now: Instant) -> None:
         """Close at a version that a peer has named, unless it is too far ahead."""
@@ -80,6 +99,6 @@ class Closing:
         """
         if self._closed_s < inf and self._watermarks.is_in_force:
             passed_ms = round(1000 * (now.monotonic_s - self._closed_s))
-            version = min(self.proposal(now), version_after(self._closed_ms + passed_ms))
+            version = min(self._lagging(now.unix_ms, now), version_after(self._closed_ms + passed_ms))
             self.close(version, now)
             self._watermarks.closed_by_ring = min(version, self._watermarks.closed)

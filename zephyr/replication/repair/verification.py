@@ -62,9 +62,9 @@ class Verification:
             if slot in checks.open or slot in self._rebalancing.value_check.doubts
         }
 
-    def ring_changed(self) -> None:
+    def ring_changed(self, now: Instant) -> None:
         """Verify what needs no other owner, before slots get more. No confirmation by the last ring counts."""
-        self._verify(None)
+        self._verify(None, now)
         self._confirmed = {}
 
     def note_behind(self, slots: Collection[int]) -> None:
@@ -75,22 +75,24 @@ class Verification:
         """Count a member's confirmation."""
         self._transfers.closing.close(confirmed.closed, now)
         self._confirmed[node_id] = confirmed
-        self._verify(node_id)
+        self._verify(node_id, now)
 
-    def _verify(self, node_id: NodeId | None) -> None:
+    def _verify(self, node_id: NodeId | None, now: Instant) -> None:
         """Verify the slots of one other owner, or those that this node confirms alone."""
         rebalancing, watermarks = self._rebalancing, self._watermarks
         ring = rebalancing.holding_ring
         if watermarks.closed == VERSION_ZERO or rebalancing.is_scanning:
             return
         need = self._transfers.settings.confirmations(ring.owners_per_slot)
+        limit = self._transfers.closing.proposal(now)
         wider = rebalancing.audit.spread_beyond(ring.owners_per_slot, ring.slots_of(self._id))
         for owners, slots in self._groups_of(ring).items() if node_id is not None or need == 1 else ():
             if node_id is None or node_id in owners:
                 others = [self._confirmed[owner] for owner in owners if owner in self._confirmed]
                 usual = [slot for slot in slots if slot not in wider] if wider else slots
-                self._verify_alike(usual, others, min(need, len(owners)) - 1)
-                self._verify_alike([slot for slot in slots if slot in wider] if wider else [], others, len(owners) - 1)
+                wide = [slot for slot in slots if slot in wider] if wider else []
+                self._verify_alike(usual, others, min(need, len(owners)) - 1, limit)
+                self._verify_alike(wide, others, len(owners) - 1, limit)
 
     def _groups_of(self, ring: AnyRing) -> dict[Owners, list[int]]:
         if ring is not self._ring:
@@ -99,12 +101,12 @@ class Verification:
                 self._groups.setdefault(ring.owners(slot), []).append(slot)
         return self._groups
 
-    def _verify_alike(self, slots: list[int], others: list[Confirmed], need: int) -> None:
+    def _verify_alike(self, slots: list[int], others: list[Confirmed], need: int, limit: Version) -> None:
         """Verify those of some slots with the same owners that `need` of the `others` have confirmed."""
         watermarks, checking = self._watermarks, self._rebalancing.checks.open
         if len(others) < need or not slots:
             return
-        closed = min([other.closed for other in others]) if need else watermarks.closed
+        closed = min([other.closed for other in others]) if need else limit
         if need and any(other.unconfirmed or other.forgotten_everywhere > VERSION_ZERO for other in others):
             slots = [slot for slot in slots if sum([self._confirms(other, slot) for other in others]) >= need]
         slots = [slot for slot in slots if slot not in checking] if checking else slots
