@@ -47,6 +47,23 @@ def test_a_peer_whose_clock_is_ahead_does_not_shorten_the_lag(closing):
     assert closing.proposal(NOW) == ago(LAG_MAX_S)
 
 
+@pytest.mark.parametrize(("beyond_ms", "lag_s"), [(0, LAG_MIN_S), (1, LAG_MAX_S)])
+def test_a_peer_may_be_ahead_by_the_shortest_lag(closing, beyond_ms, lag_s):
+    closing.note_forgotten(version_after(NOW.unix_ms + round(1000 * LAG_MIN_S) + beyond_ms - 1))
+    assert closing.proposal(NOW) == ago(lag_s)
+
+
+@pytest.mark.parametrize("is_own", [True, False], ids=["own ghost", "a peer's"])
+def test_nothing_counts_as_forgotten_until_an_owner_forgets(node, closing, is_own):
+    assert not closing.has_forgotten
+    (node.store.watermarks.forget_everywhere if is_own else closing.note_forgotten)(ago(5))
+    assert closing.has_forgotten
+
+
+def test_a_clock_that_was_never_set_proposes_its_first_millisecond(closing):
+    assert closing.proposal(Instant(5.0, 0)) == version_after(0)
+
+
 def test_during_a_flush_the_owners_remember_only_for_the_grace_time(node, closing):
     closing._grace_s = 10
     assert closing.proposal(NOW) == ago(LAG_MAX_S)
@@ -66,6 +83,13 @@ def test_a_new_ring_closes_nothing_by_this_nodes_clock_alone(node, closing):
     closing.close(ago(LAG_MAX_S), NOW)
     closing.on_new_ring(Instant(NOW.monotonic_s + 5, NOW.unix_ms + 3_600_000))
     assert node.store.watermarks.closed <= ago(LAG_MAX_S - 5.001)
+
+
+def test_a_new_ring_closes_further_by_the_time_since_the_closed_version_last_rose(node, closing):
+    for second in 10_000, 10_003:
+        closing.close(ago(2 * LAG_MAX_S), at(second))
+    closing.on_new_ring(at(10_005))
+    assert node.store.watermarks.closed == ago(2 * LAG_MAX_S - 5.001)
 
 
 def test_each_change_of_the_ring_closes_at_the_lag():

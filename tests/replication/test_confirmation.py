@@ -36,10 +36,13 @@ def test_an_owner_without_the_value_confirms_it_up_to_its_version_or_its_verific
         ("ab", "", "SS", 3, "quorum", ("ab", 2, False)),
         ("abc", "", "SSU", 3, "1", ("ab", 2, True)),
         ("abc", "", "RUU", 3, "all", ("a", 1, False)),
+        ("abc", "", "SUU", 0, "quorum", ("a", 1, True)),
+        ("a", "", "R", 1, "1", ("a", 1, False)),
     ],
     ids=[
         "all", "no new owner beside enough others", "the last in sync", "with a new owner", "no lost owner",
         "no resumed copy alone", "one of two", "a wider spread", "writes to one", "writes to all",
+        "more owners than the spread", "a single owner",
     ],
 )  # fmt: skip
 def test_the_voters_meet_every_write_quorum_or_are_all_that_are_in_sync(

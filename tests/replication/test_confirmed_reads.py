@@ -4,10 +4,12 @@ import pytest
 
 from tests.support.replication.one_slot import IDS, KEY, OTHER_KEY, SLOT, OneSlot
 from tests.support.replication.peers import mark_unfit
+from tests.support.replication.replicas import build
 from zephyr.protocol.model import Failure, InspectRequest, ReadRequest, ScanCursor, ScanRequest, UpdateRequest
 from zephyr.protocol.peer import Operation
-from zephyr.replication.queries.confirmations import SlotsSaid
-from zephyr.store.record import record_value, record_version, version_after
+from zephyr.protocol.slot_states import IN_SYNC, SlotState, pack_states
+from zephyr.replication.queries.confirmations import Confirmers, SlotsSaid
+from zephyr.store.record import VERSION_ZERO, record_value, record_version, version_after
 
 pytestmark = pytest.mark.smoke
 
@@ -218,3 +220,29 @@ def test_a_scan_leaves_out_a_value_whose_deletion_has_become_a_ghost():
 
 def test_malformed_states_in_the_reply_to_a_query_raise_nothing():
     assert SlotsSaid(b"\xc1", ()).states == {}
+
+
+def slots_said(forgotten=VERSION_ZERO, newest_ghost=b""):
+    state = SlotState(IN_SYNC, 3, forgotten, VERSION_ZERO, VERSION_ZERO)
+    return SlotsSaid(pack_states([(state, [SLOT])]), (), newest_ghost)
+
+
+def confirmers(said, **settings):
+    return Confirmers(build(*IDS, **settings).context, said)
+
+
+def test_a_query_doubts_values_only_if_an_owner_has_forgotten_something_or_has_a_ghost():
+    replies = slots_said(), slots_said(version_after(5)), slots_said(newest_ghost=version_after(5))
+    assert [confirmers({"n0": said}).may_doubt for said in replies] == [False, True, True]
+
+
+@pytest.mark.parametrize(("others", "is_confirmed"), [(["n1"], True), (["n1", "n2"], False)], ids=["two", "all"])
+def test_newer_ghosts_speak_against_a_value_only_if_all_owners_have_answered(others, is_confirmed):
+    said = {"n0": slots_said()} | dict.fromkeys(others, slots_said(newest_ghost=version_after(5)))
+    assert confirmers(said).confirm(SLOT, version_after(1), {"n0": version_after(1)}) is is_confirmed
+
+
+@pytest.mark.parametrize("is_in_sync", [True, False], ids=["in sync", "a candidate"])
+def test_a_query_that_is_not_strict_needs_one_confirmation(is_in_sync):
+    said = {"n0": SlotsSaid(b"", () if is_in_sync else (SLOT,)), "n1": slots_said(version_after(5))}
+    assert confirmers(said, read_quorum="1").confirm(SLOT, version_after(1), {"n0": version_after(1)}) is is_in_sync

@@ -1,5 +1,6 @@
 """A report of lost data says when the lost members were last heard."""
 
+from math import inf
 from types import SimpleNamespace
 
 from tests.support.replication.replicas import at
@@ -15,10 +16,10 @@ class Listener:
         self.statuses = {}
         self.heard = LastHeard(SimpleNamespace(status=self.statuses.get))
 
-    def hear(self, second, *node_ids, epoch=1, state="alive"):
+    def hear(self, second, *node_ids, epoch=1, state="alive", polled_s=None):
         for node_id in node_ids:
             self.statuses[node_id] = SimpleNamespace(state=state, member=SimpleNamespace(epoch=epoch), heard_s=second)
-        self.heard.poll(list(self.statuses), at(second))
+        self.heard.poll(list(self.statuses), at(polled_s or second))
 
     def earliest(self, *node_ids):
         return self.heard.earliest_unix_ms(node_ids, at(100))
@@ -33,6 +34,14 @@ def test_a_member_is_dated_by_its_last_packet_before_it_fell_silent_or_was_repla
     assert [listener.earliest(name) for name in ("silent", "replaced")] == [at(1).unix_ms, at(2).unix_ms]
     assert listener.earliest("running", "replaced", "silent", "unknown") == at(1).unix_ms
     assert listener.earliest("running", "unknown") == listener.earliest() == 0
+
+
+def test_a_member_that_runs_on_or_was_never_heard_has_no_date():
+    listener = Listener()
+    listener.hear(-inf, "never heard", polled_s=1)
+    listener.hear(2, "running", "first process", epoch=0)
+    listener.hear(3, "never heard", "first process", state="dead")
+    assert (listener.earliest("running", "never heard"), listener.earliest("first process")) == (0, at(2).unix_ms)
 
 
 def test_a_later_silence_replaces_an_earlier_one():

@@ -10,9 +10,20 @@ from zephyr.protocol.events import PeerAnswered
 from zephyr.protocol.limits import PAGE_BYTES_MAX, PAGE_KEYS_MAX
 from zephyr.protocol.operations import Confirmations, ConfirmValues
 from zephyr.protocol.peer import Status
-from zephyr.replication.repair.survey import LEFT_OUT_S, SLICE_STEPS, DoubtedValue, Survey, keys_and_versions
+from zephyr.replication import pacing
+from zephyr.replication.repair import survey
+from zephyr.replication.repair.survey import (
+    LEFT_OUT_S,
+    PAGE_SLOTS_MAX,
+    SLICE_STEPS,
+    DoubtedValue,
+    Survey,
+    asked_values,
+    keys_and_versions,
+)
 from zephyr.ring.slots import key_slot
-from zephyr.store.record import VERSION_BYTES, VERSION_ZERO
+from zephyr.store import tree
+from zephyr.store.record import VERSION_BYTES, VERSION_ZERO, version_after
 
 PEERS = ("n2", "n3")
 
@@ -45,15 +56,15 @@ class Surveyor:
     def end_slot(self, slot, _now):
         self.ended.append(slot)
 
-    def poll(self, living=PEERS, *, has_time=True):
-        self.second += 0.01
+    def poll(self, living=PEERS, *, has_time=True, after_s=0.01):
+        self.second += after_s
         calls = self.survey.poll(living, at(self.second), has_time=has_time)
         self.callees += [call.node_id for call in calls]
         return calls
 
-    def answer(self, call):
+    def answer(self, call, status=Status.OK):
         reply = Confirmations(bytes([PEERS.index(call.node_id)]) * len(call.arguments[0]), b"")
-        self.node.transfers.calls.on_answered(PeerAnswered(call.call_id, Status.OK, reply.encode()), at(self.second))
+        self.node.transfers.calls.on_answered(PeerAnswered(call.call_id, status, reply.encode()), at(self.second))
 
     def run(self, living=PEERS, answering=PEERS):
         while self.survey.has_slices or self.survey.deadline() < inf:
@@ -128,3 +139,118 @@ def test_copies_that_wait_outside_the_store_come_first():
         judge.answer(call)
     judge.run()
     assert ([list(page) for page in judge.pages], judge.survey.has_copies) == ([[b"copy"], [b"stored"]], False)
+
+
+def test_a_question_pairs_each_key_with_its_version():
+    values = [DoubtedValue(0, b"key %d" % number, version_after(number)) for number in range(3)]
+    assert asked_values(*keys_and_versions(values)) == [(value.key, value.version) for value in values]
+
+
+def test_a_slot_that_was_given_up_before_its_search_is_not_searched():
+    judge = Surveyor([b"given up"])
+    judge.survey.remove({key_slot(b"given up")})
+    judge.run()
+    assert judge.seen == judge.ended == []
+
+
+def test_a_single_copy_is_due_at_once_and_a_stored_value_is_no_copy():
+    judge = Surveyor([b"stored"])
+    judge.poll()
+    assert not judge.survey.has_copies
+    judge = Surveyor()
+    judge.survey.copies.append(DoubtedValue(key_slot(b"copy"), b"copy", VERSION_ZERO, b"record"))
+    assert (judge.survey.has_copies, judge.survey.deadline()) == (True, -inf)
+
+
+# --- pace ---------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(("steps", "count"), [(SLICE_STEPS, PAGE_SLOTS_MAX), (8, 8)], ids=["slots", "steps"])
+def test_a_slice_of_empty_slots_ends_at_the_first_limit_that_it_reaches(monkeypatch, steps, count):
+    monkeypatch.setattr(survey, "SLICE_STEPS", steps)
+    judge = Surveyor()
+    judge.survey.add(range(2 * SLICE_STEPS))
+    judge.poll()
+    assert judge.ended == list(range(count))
+
+
+@pytest.mark.parametrize(("spare_bytes", "counts"), [(0, [2, 1]), (1, [3])])
+def test_a_page_ends_with_the_value_that_fills_it(monkeypatch, spare_bytes, counts):
+    monkeypatch.setattr(survey, "PAGE_BYTES_MAX", 2 * (1 + VERSION_BYTES) + spare_bytes)
+    judge = Surveyor([b"a", b"b", b"c"])
+    judge.run()
+    assert [len(page) for page in judge.pages] == counts
+
+
+def test_the_search_of_a_large_slot_goes_on_only_when_all_that_it_has_found_is_decided(monkeypatch):
+    monkeypatch.setattr(tree, "LEAF_ENTRIES_MAX", 16)
+    monkeypatch.setattr(survey, "SLICE_STEPS", 8)
+    monkeypatch.setattr(survey, "PAGE_KEYS_MAX", 2)
+    judge = Surveyor([b"{tag}%d" % number for number in range(40)])
+    searches = 0
+    while not judge.ended:
+        assert judge.second < 60
+        seen_count, decided_count = len(judge.seen), sum(map(len, judge.pages))
+        for call in judge.poll() + judge.poll():
+            judge.answer(call)
+        if len(judge.seen) > seen_count:
+            assert decided_count == seen_count or decided_count < sum(map(len, judge.pages)) == seen_count
+            searches += 1
+    assert searches > 1
+
+
+def test_a_full_page_is_followed_by_a_pause_as_long_as_it_took(monkeypatch):
+    monkeypatch.setattr(survey, "PAGE_KEYS_MAX", 1)
+    judge = Surveyor([b"first"])
+    for call in judge.poll(after_s=0):
+        judge.answer(call)
+    judge.poll(after_s=0.5)
+    assert (judge.survey.has_slices, judge.survey.deadline()) == (False, inf), "nothing is left to do"
+    judge.node.put(b"second", b"value")
+    judge.survey.add([key_slot(b"second")])
+    assert (judge.survey.has_slices, judge.survey.deadline()) == (False, judge.second + 0.5)
+    assert judge.poll(after_s=0.25) == []
+    assert len(judge.poll(after_s=0.25)) == len(PEERS)
+
+
+def test_a_search_asks_for_time_and_sets_no_timer():
+    judge = Surveyor()
+    assert not judge.survey.has_slices
+    judge.survey.add([0])
+    assert (judge.survey.has_slices, judge.survey.deadline()) == (True, inf)
+
+
+def test_a_slot_ends_although_the_values_that_it_has_waited_for_were_given_up(monkeypatch):
+    monkeypatch.setattr(survey, "PAGE_KEYS_MAX", 1)
+    first, second = sorted([b"a", b"b"], key=key_slot)
+    judge = Surveyor([first, second])
+    judge.poll(living=())
+    judge.survey.remove({key_slot(second)})
+    judge.run()
+    assert judge.ended == [key_slot(first)]
+
+
+# --- owners that fail ---------------------------------------------------------------------------------
+
+
+def test_a_refusal_is_no_statement_and_the_owner_is_left_out_after_a_few_of_them():
+    judge = Surveyor([b"key"])
+    for _ in range(pacing.SURVEY.tries_max + 1):
+        for call in judge.poll(after_s=0.125):
+            judge.answer(call, Status.OK if call.node_id == "n2" else Status.OVERLOADED)
+    assert (judge.callees.count("n3"), judge.pages) == (pacing.SURVEY.tries_max, [{b"key": {"n2": 0}}])
+
+
+def test_each_silent_owner_is_left_out_for_its_own_time(monkeypatch):
+    monkeypatch.setattr(survey, "LEFT_OUT_S", 16)
+    judge = Surveyor([b"key"])
+
+    def callees_at(second, living=PEERS):
+        judge.ended = []
+        judge.survey.add([key_slot(b"key")])
+        return [call.node_id for call in judge.poll(living, after_s=second - judge.second)]
+
+    for second, owner in (2, "n2"), (8, "n3"):
+        assert callees_at(second, [owner]) == [owner]
+        judge.poll([owner], after_s=4)
+    assert (callees_at(21), callees_at(22)) == ([], ["n2"])

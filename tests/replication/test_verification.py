@@ -1,15 +1,19 @@
 """Anti-entropy verifies a slot only as far as enough owners have closed, and have confirmed its values."""
 
+from dataclasses import replace
+
 import pytest
 
-from tests.support.replication.one_slot import IDS, KEY, OTHER_KEY, SLOT, OneSlot
+from tests.support.replication.one_slot import IDS, KEY, OTHER_KEY, SLOT, OneSlot, ring_of
+from tests.support.replication.replicas import StoreNode, at
 from zephyr.protocol.model import FlushMark
 from zephyr.protocol.operations import Confirmations, ConfirmValues, RepairRecord
 from zephyr.protocol.peer import Operation, Status
 from zephyr.protocol.slot_states import unpack_states
 from zephyr.replication.closing import LAG_MAX_S
 from zephyr.replication.repair.value_check import NEWER_VERSION, NO_VALUE, OLDER_VALUE, SAME_VALUE, SlotDoubt
-from zephyr.store.record import VERSION_ZERO, record_version, version_unix_ms
+from zephyr.replication.repair.verification import Confirmed, Verification
+from zephyr.store.record import VERSION_ZERO, record_version, version_after, version_unix_ms
 
 pytestmark = pytest.mark.smoke
 
@@ -178,3 +182,100 @@ def test_an_owner_with_another_ring_confirms_nothing():
     assert isinstance(cluster.call("n0", request), Confirmations)
     cluster.record = cluster.record.amend("n0", "flushed", cluster.record.admin_commands)
     assert cluster.call("n0", request).status == Status.OTHER_RING
+
+
+# --- the confirmations of a round ---------------------------------------------------------------------
+
+
+def version(second):
+    return version_after(at(second).unix_ms)
+
+
+class Rounds:
+    """The verification of n0, which has closed at second 900. The test plays its comparisons."""
+
+    def __init__(self, **settings):
+        node, ring = StoreNode("n0"), ring_of(IDS, 3)
+        node.transfers.settings = replace(node.transfers.settings, **settings)
+        self.rebalancing, self.watermarks = node.rebalancing, node.store.watermarks
+        self.rebalancing.holding_ring, self.rebalancing.rings = ring, (ring,)
+        self.watermarks.close(version(900))
+        self.verification = Verification(node.transfers, node.rebalancing)
+
+    def confirm(self, node_id, closed_s, forgotten_everywhere=VERSION_ZERO):
+        """Return how far the slot is verified after a member's confirmation."""
+        self.verification.take(node_id, Confirmed(version(closed_s), forgotten_everywhere, ()), at(1000))
+        return self.watermarks.verified[SLOT]
+
+    def find_behind(self, *confirming):
+        """Play a round that finds the slot behind. Return whether another is due, and whether a check has begun."""
+        self.verification.begin_round()
+        self.verification.note_behind([SLOT])
+        for node_id in confirming:
+            self.confirm(node_id, 800)
+        return self.verification.end_round(at(1000)), SLOT in self.rebalancing.value_check.doubts
+
+    def begin_fetch(self):
+        self.rebalancing.checks.begin([SLOT], is_trusted=True, is_in_sync=True)
+
+    def begin_value_check(self):
+        self.rebalancing.value_check.begin({SLOT: SlotDoubt(VERSION_ZERO, version(900), lambda *_: None)})
+
+
+def test_a_slot_is_verified_as_far_as_all_that_confirm_it_have_closed():
+    rounds = Rounds()
+    assert rounds.confirm("n1", 700) == version(700)
+    assert rounds.confirm("n2", 800, forgotten_everywhere=version(700)) == version(700)
+    assert rounds.confirm("n1", 850) == version(800)
+
+
+def test_an_owner_that_has_forgotten_a_flush_confirms_only_slots_that_are_verified_up_to_it():
+    rounds = Rounds()
+    rounds.confirm("n1", 700)
+    assert rounds.confirm("n1", 800, forgotten_everywhere=version(701)) == version(700)
+    assert rounds.confirm("n1", 800, forgotten_everywhere=version(700)) == version(800)
+
+
+def test_a_slot_whose_writes_may_lie_among_more_owners_needs_all_that_remain():
+    rounds = Rounds()
+    rounds.rebalancing.audit.copies.complete([SLOT], (), 0)
+    rounds.rebalancing.audit.copies.widen(len(IDS) + 1)
+    assert [rounds.confirm(node_id, 800) for node_id in ("n1", "n2")] == [VERSION_ZERO, version(800)]
+
+
+@pytest.mark.parametrize(
+    ("write_quorum", "expected"), [("all", version(900)), ("quorum", VERSION_ZERO)], ids=["all", "quorum"]
+)
+def test_before_a_new_ring_a_node_verifies_alone_only_if_no_write_could_miss_it(write_quorum, expected):
+    rounds = Rounds(write_quorum=write_quorum)
+    rounds.verification.ring_changed()
+    assert rounds.watermarks.verified[SLOT] == expected
+
+
+def test_no_round_verifies_a_slot_that_is_being_fetched_or_may_be_soon():
+    fetching, scanning = Rounds(), Rounds()
+    fetching.begin_fetch()
+    scanning.rebalancing.refetch(at(1000))
+    assert fetching.confirm("n1", 800) == scanning.confirm("n1", 800) == VERSION_ZERO
+
+
+@pytest.mark.parametrize("begin", [Rounds.begin_fetch, Rounds.begin_value_check])
+def test_a_value_that_came_during_a_check_limits_it_also_after_a_new_round_has_begun(begin):
+    rounds = Rounds()
+    begin(rounds)
+    assert rounds.watermarks.admit(SLOT, version(100))
+    rounds.verification.begin_round()
+    rounds.watermarks.verify([SLOT], version(900))
+    assert rounds.watermarks.verified[SLOT] == version(100)
+
+
+def test_a_slot_that_is_behind_hurries_one_more_round_and_is_then_checked():
+    rounds = Rounds()
+    assert [rounds.find_behind() for _ in range(3)] == [(True, False), (False, True), (False, True)]
+
+
+def test_a_slot_is_not_behind_if_another_owner_confirms_it_or_it_is_being_fetched():
+    rounds = Rounds()
+    assert rounds.find_behind("n2") == (False, False)
+    rounds.begin_fetch()
+    assert rounds.find_behind() == (False, False)

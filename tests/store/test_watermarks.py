@@ -6,7 +6,7 @@ from tests.support.replication.replicas import UNIX_MS, at, empty_store
 from zephyr.protocol.model import FlushMark, Instant
 from zephyr.ring.slots import key_slot
 from zephyr.store.ghosts import GHOSTS_OF_SLOT_MAX, hash_key, just_below
-from zephyr.store.record import VERSION_MAX, VERSION_ZERO, pack_record, version_after
+from zephyr.store.record import CLOCK_DRIFT_MAX_MS, VERSION_MAX, VERSION_ZERO, pack_record, version_after
 from zephyr.store.store import GHOSTS_TAKEN_KEYS_MAX
 from zephyr.store.watermarks import Watermarks
 
@@ -15,6 +15,7 @@ pytestmark = pytest.mark.smoke
 KEY = b"{slot}key"
 SLOT, OTHER = key_slot(KEY), 1
 HOUR_S = 3600
+AHEAD_MAX_MS = 2 * CLOCK_DRIFT_MAX_MS
 
 
 def version(second):
@@ -35,6 +36,18 @@ def test_forgetting_raises_one_slot_and_never_lowers_it(marks):
     assert [marks.forgotten(slot) for slot in (SLOT, OTHER, 0)] == [version(7), version(9), version(7)]
 
 
+def test_forgetting_in_one_slot_changes_no_later_slot(marks):
+    marks.forget(SLOT, version(5))
+    marks.forget(OTHER, version(2))
+    assert [marks.forgotten(slot) for slot in (SLOT, SLOT + 1)] == [version(5), VERSION_ZERO]
+
+
+def test_a_slot_confirms_from_what_it_has_forgotten_itself_on(marks):
+    marks.forget(SLOT, version(5))
+    marks.forget(OTHER, version(9))
+    assert [marks.confirms(SLOT, version(second)) for second in (4, 5, 6)] == [False, True, True]
+
+
 def test_the_gate_admits_from_what_is_forgotten_on_and_lowers_what_is_verified(marks):
     marks.forget(SLOT, version(5))
     marks.close(version(9))
@@ -53,6 +66,22 @@ def test_no_slot_is_verified_beyond_the_closed_version_or_a_value_that_came_duri
     for second in 9, 1:
         marks.verify([SLOT, OTHER], version(second))
     assert (marks.verified[SLOT], marks.verified[OTHER]) == (version(3), version(8))
+
+
+@pytest.mark.parametrize("second", [5, 6])
+def test_a_value_that_is_below_no_watermark_does_not_hold_back_later_checks(marks, second):
+    marks.close(version(5))
+    assert marks.admit(SLOT, version(second))
+    marks.close(version(9))
+    marks.verify([SLOT], version(9))
+    assert marks.verified[SLOT] == version(9)
+
+
+def test_all_verifications_can_be_taken_back(marks):
+    marks.close(version(9))
+    marks.verify([SLOT, OTHER], version(9))
+    marks.unverify_all()
+    assert marks.verified[SLOT] == marks.verified[OTHER] == VERSION_ZERO
 
 
 def test_at_cluster_version_10_each_copy_counts_as_current(marks):
@@ -92,6 +121,34 @@ def test_they_come_back_if_the_clock_jumps_forward_again(falls_s):
         marks.follow_write(version(second), Instant(0.0, at(second).unix_ms))
     marks.follow_clock(Instant(1.0, at(HOUR_S + 1).unix_ms))
     assert (marks.closed, marks.forgotten(SLOT), marks.verified[SLOT]) == (version(HOUR_S),) * 2 + (VERSION_ZERO,)
+
+
+@pytest.mark.parametrize(("write_ms", "closed_ms", "has_fallen"), [(0, 1, True), (1, 1, False), (0, 0, False)], ids=str)
+def test_a_fall_takes_a_write_within_the_drift_of_two_clocks_and_a_watermark_beyond_it(
+    marks, write_ms, closed_ms, has_fallen
+):
+    write, closed = (version_after(UNIX_MS + AHEAD_MAX_MS + beyond_ms - 1) for beyond_ms in (write_ms, closed_ms))
+    marks.close(closed)
+    marks.follow_write(write, at(0))
+    assert (marks.closed < closed) is has_fallen
+
+
+def test_a_fall_keeps_the_verifications_that_are_not_above_it():
+    marks, fallen = an_hour_ahead(), version_after(UNIX_MS - AHEAD_MAX_MS)
+    marks.verify([0], version(-100))
+    marks.verify([OTHER], fallen)
+    marks.follow_write(version(0), at(0))
+    assert (marks.closed, marks.verified[0], marks.verified[OTHER]) == (fallen, version(-100), fallen)
+
+
+def test_they_come_back_only_by_a_jump_beyond_the_drift_and_only_up_to_the_clock():
+    marks = an_hour_ahead()
+    marks.follow_write(version(10), at(10))
+    fallen, later = marks.closed, at(1000)
+    marks.follow_clock(Instant(later.monotonic_s, later.unix_ms + AHEAD_MAX_MS))
+    assert marks.closed == fallen
+    marks.follow_clock(Instant(later.monotonic_s, later.unix_ms + AHEAD_MAX_MS + 1))
+    assert marks.closed == marks.forgotten(SLOT) == version_after(later.unix_ms + AHEAD_MAX_MS)
 
 
 # --- the store ----------------------------------------------------------------------------------------

@@ -40,7 +40,7 @@ class Closing:
         self._watermarks = store.watermarks
         self._peers_forgotten: Version = VERSION_ZERO
         """The newest ghost that another owner has forgotten."""
-        self._closed_ms = 0
+        self._closed_ms = 0  # pragma: no mutate (it is read only after a closing)
         self._closed_s = inf
         """The time of the version at which this node last closed, and the monotonic second at which it did."""
         self._lease_until_s = inf

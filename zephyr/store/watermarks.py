@@ -166,7 +166,7 @@ class Watermarks:
         forgotten, closed = [self.forgotten(slot) for slot in range(SLOTS)], self.closed
         if self._fall is not None:
             forgotten, closed = (
-                list(map(max, forgotten, self._fall.forgotten, strict=True)),
+                list(map(max, forgotten, self._fall.forgotten, strict=True)),  # pragma: no mutate (equal lengths)
                 max(closed, self._fall.closed),
             )
         self._fall = _Fall(forgotten, closed, now)

@@ -51,7 +51,7 @@ class OwnPast:
 
     def __init__(self, now: Instant) -> None:
         self.started_unix_ms = now.unix_ms
-        self.returned_unix_ms = 0
+        self.returned_unix_ms = 0  # pragma: no mutate (no caller names a time between 0 and 1)
         """When this node last woke from a long pause, or got a new place."""
         self.has_voting_file = False
         """Whether its state file is of a stop that all members may have had."""

@@ -60,7 +60,7 @@ class StaleValues:
         """When this node last knew that it had that place."""
         self._before: Version = b""
         """The values below this version are checked."""
-        self._since_unix_ms = 0
+        self._since_unix_ms = 0  # pragma: no mutate (it is set before any question names it)
         self._files_needed: int | None = None
         """None unless the values are from a state file. Then the files that confirm a value, or 0 if none can."""
         self._stop = ""

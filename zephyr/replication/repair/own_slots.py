@@ -18,7 +18,7 @@ class OwnSlots:
         self,
         store: Store,
         standing: Callable[[int], int] = lambda _slot: IN_SYNC,
-        spread: Callable[[int], int] = lambda _slot: 0,
+        spread: Callable[[int], int] = lambda _slot: 0,  # pragma: no mutate (no spread below two counts)
     ) -> None:
         self.spread = spread
         self.started: Version = b""
