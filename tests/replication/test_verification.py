@@ -248,7 +248,7 @@ def test_a_slot_whose_writes_may_lie_among_more_owners_needs_all_that_remain():
 )
 def test_before_a_new_ring_a_node_verifies_alone_only_if_no_write_could_miss_it(write_quorum, expected):
     rounds = Rounds(write_quorum=write_quorum)
-    rounds.verification.ring_changed()
+    rounds.verification.ring_changed(at(1000))
     assert rounds.watermarks.verified[SLOT] == expected
 
 
