@@ -1,5 +1,6 @@
 """A fetched slot counts only after its previous owners have confirmed all that it holds."""
 
+from math import inf
 from types import SimpleNamespace
 
 import pytest
@@ -26,6 +27,7 @@ from zephyr.replication.repair.value_check import (
     ValueCheck,
 )
 from zephyr.ring.record import AdminCommands
+from zephyr.ring.ring import RingMember
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import VERSION_ZERO, pack_record, record_version, version_after, version_unix_ms
 
@@ -423,7 +425,9 @@ class Checker:
         self.second, self.standing = 1000.0, standing
         self.passed, self.emptied, self.reported = [], [], []
         audit = SimpleNamespace(
-            holders=SimpleNamespace(owners=lambda _slot: owners, replicas=replicas[0]),
+            holders=SimpleNamespace(
+                owners=lambda _slot: owners, replicas=replicas[0], members=[*map(RingMember, (*owners, "stranger"))]
+            ),
             ring=SimpleNamespace(replicas=replicas[1]),
             lost=lost,
             note_emptied=lambda slots, has_dropped: self.emptied.extend(slots),
@@ -456,7 +460,7 @@ class Checker:
         for source, said in sent.items():
             self.checks.take_slots(source, dict.fromkeys(slots, said))
         self.checks.end({*slots})
-        self.checks.poll(at(self.second), has_time=True)
+        self.checks.poll(IDS, at(self.second), has_time=True)
         return {*slots} <= {*self.passed}
 
     def answer(self, **replies):
@@ -611,7 +615,7 @@ def test_a_node_that_has_evicted_makes_the_other_owners_compare_each_slot_that_i
 def test_a_slot_is_judged_only_in_a_turn_that_has_time():
     checker = Checker(lost=("n1", "n2"))
     checker.checks.end({SLOT})
-    checker.checks.poll(at(1000), has_time=False)
+    checker.checks.poll(IDS, at(1000), has_time=False)
     assert (checker.passed, checker.checks.has_slices) == ([], True)
 
 
@@ -619,8 +623,38 @@ def test_a_slot_with_an_undecided_value_is_judged_again_after_a_pause():
     checker = in_doubt()
     checker.answer()
     assert checker.checks.deadline() == checker.second + RETRY_S
-    checker.checks.poll(at(checker.second + RETRY_S), has_time=False)
+    checker.checks.poll(IDS, at(checker.second + RETRY_S), has_time=False)
     assert checker.checks.has_slices
+
+
+@pytest.mark.parametrize(
+    ("standing", "dead", "waits"),
+    [(UNTRUSTED, "n2", True), (UNTRUSTED, "stranger", False), (IN_SYNC, "n2", False)],
+    ids=["an owner", "another member", "in a hand-over"],
+)
+def test_a_new_slot_is_not_judged_again_and_again_while_an_owner_is_dead(standing, dead, waits):
+    checker, living = in_doubt(standing), {*IDS, "stranger"} - {dead}
+    for _ in range(2):
+        checker.checks.poll(living, at(checker.second), has_time=True)
+        checker.answer(n1=DENIAL)
+        checker.second += RETRY_S
+        checker.checks.poll(living, at(checker.second), has_time=False)
+    assert checker.checks.has_slices is not waits
+    assert checker.checks.deadline() == (checker.second + RETRY_S if waits else inf)
+    checker.checks.poll({*living, dead}, at(checker.second + RETRY_S), has_time=False)
+    assert checker.checks.has_slices
+
+
+def test_a_hand_over_keeps_no_value_in_doubt_by_its_own_vote_when_the_other_owners_fall_silent():
+    cluster = OneSlot()
+    cluster.write(b"value", *IDS)
+    cluster.wait(10)
+    cluster.delete_and_forget("n1", "n2")
+    cluster.wait(100)
+    cluster.change(remove=("n2",))
+    cluster.intercept = lambda call, answer: (Status.OVERLOADED, ()) if call.operation == Operation.CONFIRM else answer
+    assert cluster.try_check("n0", 5000)
+    assert (cluster["n0"].value, cluster["n0"].reports) == (None, ["at-risk"])
 
 
 @pytest.mark.parametrize("is_interrupted", [False, True], ids=["in one ring", "the last try is interrupted"])

@@ -72,9 +72,9 @@ class StoreNode:
         calls = rebalancing.poll(living, now)
         if rebalancing.is_scanning:
             return calls
-        rebalancing.checks.poll(now, has_time=True)
+        rebalancing.checks.poll(living, now, has_time=True)
         while rebalancing.checks.has_slices:
-            rebalancing.checks.poll(now, has_time=True)
+            rebalancing.checks.poll(living, now, has_time=True)
         return calls + rebalancing.value_check.survey.poll(living, now, has_time=True)
 
     def put(self, key: bytes, value: bytes | None, second: float = 0.0) -> bytes:

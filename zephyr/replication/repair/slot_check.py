@@ -21,7 +21,7 @@ A slot from a current state file, and one that gets fewer owners, pass the same 
 """
 
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Container, Iterable
 from math import inf
 from typing import Final, TypeAlias
 
@@ -109,6 +109,8 @@ class SlotChecks:
         self._postponed: set[int] = set()
         self._tries: Counter[int] = Counter()
         self._retry_s = inf
+        self._absent: set[NodeId] = set()
+        """The members that were dead, but not lost, at the last retry."""
         self._checked: dict[int, Version] = {}
         """The slots whose values are being checked one by one -> the version at which their voters have closed."""
 
@@ -199,12 +201,23 @@ class SlotChecks:
 
     # --- results --------------------------------------------------------------------------------------
 
-    def poll(self, now: Instant, *, has_time: bool) -> None:
+    def poll(self, living: Container[NodeId], now: Instant, *, has_time: bool) -> None:
         """With `has_time`, judge the next slice of slots."""
         if now.monotonic_s >= self._retry_s:
-            self._due, self._postponed, self._retry_s = self._due | self._postponed, set(), inf
+            self._retry(living, now)
         if has_time and self.has_slices:
             self.judge([self._due.pop() for _ in range(min(SLICE_SLOTS, len(self._due)))], now)
+
+    def _retry(self, living: Container[NodeId], now: Instant) -> None:
+        """Let the postponed slots be judged again, except for those that wait for the same dead owner as before."""
+        holders, lost = self._audit.holders, self._audit.lost
+        absent = {member.id for member in holders.members if member.id not in living and member.id not in lost}
+        pending = self._postponed & self.pending if absent and absent == self._absent else set()
+        waiting = {slot for slot in pending if not absent.isdisjoint(holders.owners(slot))}
+        self._due |= self._postponed - waiting
+        self._postponed = waiting
+        self._absent = absent
+        self._retry_s = now.monotonic_s + RETRY_S if waiting else inf
 
     def judge(self, slots: list[int], now: Instant) -> None:
         """Judge open slots that wait for no source."""
