@@ -10,7 +10,7 @@ from tests.support.replication.one_slot import IDS, KEY, OTHER_KEY, SLOT, OneSlo
 from tests.support.replication.replicas import StoreNode, at, empty_store
 from zephyr.membership.warm_restart import StateFileValidity
 from zephyr.protocol.events import PeerAnswered
-from zephyr.protocol.model import FlushMark
+from zephyr.protocol.model import UNSENT, FlushMark
 from zephyr.protocol.operations import CompareTree, Confirmations, ConfirmValues, PullRanges, RepairRecord, TreeDigests
 from zephyr.protocol.peer import Operation, Status
 from zephyr.protocol.slot_states import IN_SYNC, RESUMED, UNTRUSTED, SlotState, pack_states
@@ -389,13 +389,14 @@ def test_a_part_of_a_version_is_refused(kind, fields):
         kind.decode(fields)
 
 
-def test_a_hand_over_keeps_no_value_in_doubt_if_the_departing_owner_falls_silent():
+def test_a_hand_over_keeps_no_value_in_doubt_if_the_departing_owner_is_out_of_reach():
     cluster = with_value()
     cluster.delete_and_forget("n1", "n2")
-    cluster.silent.add("n2")
+    cluster.intercept = lambda call, answer: (UNSENT, ("out of reach",)) if call.node_id == "n2" else answer
     cluster.change(remove=("n2",))
     for node_id in "n0", "n1":
-        assert cluster.try_check(node_id, 2000)
+        repair = cluster[node_id].repair
+        assert cluster.work(node_id, lambda repair=repair: cluster.wait(RETRY_S) or not repair.is_copying)
     cluster.settle()
     assert cluster.read("n0", "n1") is None
 
@@ -629,10 +630,10 @@ def test_a_slot_with_an_undecided_value_is_judged_again_after_a_pause():
 
 @pytest.mark.parametrize(
     ("standing", "dead", "waits"),
-    [(UNTRUSTED, "n2", True), (UNTRUSTED, "stranger", False), (IN_SYNC, "n2", False)],
+    [(UNTRUSTED, "n2", True), (UNTRUSTED, "stranger", False), (IN_SYNC, "n2", True)],
     ids=["an owner", "another member", "in a hand-over"],
 )
-def test_a_new_slot_is_not_judged_again_and_again_while_an_owner_is_dead(standing, dead, waits):
+def test_a_slot_is_not_judged_again_and_again_while_an_owner_is_dead(standing, dead, waits):
     checker, living = in_doubt(standing), {*IDS, "stranger"} - {dead}
     for _ in range(2):
         checker.checks.poll(living, at(checker.second), has_time=True)
@@ -643,6 +644,15 @@ def test_a_new_slot_is_not_judged_again_and_again_while_an_owner_is_dead(standin
     assert checker.checks.deadline() == (checker.second + RETRY_S if waits else inf)
     checker.checks.poll({*living, dead}, at(checker.second + RETRY_S), has_time=False)
     assert checker.checks.has_slices
+
+
+def test_a_hand_over_counts_no_try_while_the_owner_that_may_confirm_a_value_is_dead():
+    checker = in_doubt(IN_SYNC)
+    for turn in range(2 * HAND_OVER_TRIES):
+        checker.answer(n1=DENIAL)
+        checker.second += RETRY_S
+        checker.checks.poll({"n0", "n1", *["stranger"] * (turn % 2)}, at(checker.second), has_time=True)
+    assert (checker.passed, checker.has()) == ([], True)
 
 
 def test_a_hand_over_keeps_no_value_in_doubt_by_its_own_vote_when_the_other_owners_fall_silent():

@@ -42,7 +42,8 @@ SLICE_SLOTS: Final = 1024
 RETRY_S: Final = 0.5
 """Pause before a slot is judged again, because an owner has not answered about its values."""
 HAND_OVER_TRIES: Final = 3
-"""A hand-over cannot wait for ever. Nor can it keep values in doubt, which fewer owners would then confirm."""
+"""A hand-over cannot wait for ever for a living owner that is out of reach. Nor can it keep values in doubt, which
+fewer owners would then confirm."""
 
 _ADMITTED: Final = ""
 """Stands for the senders of the values that have come by a write, a hint or a read's repair."""
@@ -209,11 +210,16 @@ class SlotChecks:
             self.judge([self._due.pop() for _ in range(min(SLICE_SLOTS, len(self._due)))], now)
 
     def _retry(self, living: Container[NodeId], now: Instant) -> None:
-        """Let the postponed slots be judged again, except for those that wait for the same dead owner as before."""
+        """Let the postponed slots be judged again, except for those that wait for the same dead owner as before.
+
+        That owner either returns, or the ring calls it lost. So a hand-over counts no try meanwhile.
+        """
         holders, lost = self._audit.holders, self._audit.lost
         absent = {member.id for member in holders.members if member.id not in living and member.id not in lost}
-        pending = self._postponed & self.pending if absent and absent == self._absent else set()
-        waiting = {slot for slot in pending if not absent.isdisjoint(holders.owners(slot))}
+        blocked = {slot for slot in self._postponed if not absent.isdisjoint(holders.owners(slot))}
+        for slot in blocked:
+            self._tries.pop(slot, None)
+        waiting = blocked if absent == self._absent else set()
         self._due |= self._postponed - waiting
         self._postponed = waiting
         self._absent = absent
