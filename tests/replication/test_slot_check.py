@@ -16,7 +16,7 @@ from zephyr.protocol.peer import Operation, Status
 from zephyr.protocol.slot_states import IN_SYNC, RESUMED, UNTRUSTED, SlotState, pack_states
 from zephyr.replication.closing import LAG_MAX_S
 from zephyr.replication.repair.own_slots import LATE_WRITES_MAX, OwnSlots
-from zephyr.replication.repair.slot_check import HAND_OVER_TRIES, RETRY_S, SlotChecks
+from zephyr.replication.repair.slot_check import RETRY_S, SlotChecks
 from zephyr.replication.repair.survey import LEFT_OUT_S
 from zephyr.replication.repair.value_check import (
     NEWER_VERSION,
@@ -394,6 +394,8 @@ def test_a_hand_over_keeps_no_value_in_doubt_if_the_departing_owner_is_out_of_re
     cluster.delete_and_forget("n1", "n2")
     cluster.intercept = lambda call, answer: (UNSENT, ("out of reach",)) if call.node_id == "n2" else answer
     cluster.change(remove=("n2",))
+    assert not cluster.try_check("n0", 2000)
+    cluster.change(lost=("n2",))
     for node_id in "n0", "n1":
         repair = cluster[node_id].repair
         assert cluster.work(node_id, lambda repair=repair: cluster.wait(RETRY_S) or not repair.is_copying)
@@ -646,15 +648,6 @@ def test_a_slot_is_not_judged_again_and_again_while_an_owner_is_dead(standing, d
     assert checker.checks.has_slices
 
 
-def test_a_hand_over_counts_no_try_while_the_owner_that_may_confirm_a_value_is_dead():
-    checker = in_doubt(IN_SYNC)
-    for turn in range(2 * HAND_OVER_TRIES):
-        checker.answer(n1=DENIAL)
-        checker.second += RETRY_S
-        checker.checks.poll({"n0", "n1", *["stranger"] * (turn % 2)}, at(checker.second), has_time=True)
-    assert (checker.passed, checker.has()) == ([], True)
-
-
 def test_a_hand_over_keeps_no_value_in_doubt_by_its_own_vote_when_the_other_owners_fall_silent():
     cluster = OneSlot()
     cluster.write(b"value", *IDS)
@@ -663,21 +656,19 @@ def test_a_hand_over_keeps_no_value_in_doubt_by_its_own_vote_when_the_other_owne
     cluster.wait(100)
     cluster.change(remove=("n2",))
     cluster.intercept = lambda call, answer: (Status.OVERLOADED, ()) if call.operation == Operation.CONFIRM else answer
+    assert not cluster.try_check("n0", 5000)
+    cluster.intercept = lambda _call, answer: answer
     assert cluster.try_check("n0", 5000)
-    assert (cluster["n0"].value, cluster["n0"].reports) == (None, ["at-risk"])
+    assert (cluster["n0"].value, cluster["n0"].reports) == (None, [])
 
 
-@pytest.mark.parametrize("is_interrupted", [False, True], ids=["in one ring", "the last try is interrupted"])
-def test_a_hand_over_gives_up_a_value_after_its_last_try(is_interrupted):
+def test_a_hand_over_drops_no_value_for_the_silence_of_an_owner_that_gossip_still_calls_alive():
     checker = in_doubt(IN_SYNC)
-    for _ in range(HAND_OVER_TRIES - 1):
+    for _ in range(20):
         checker.answer(n1=DENIAL)
         checker.second += RETRY_S
         assert (checker.judge(), checker.has()) == (False, True)
-    if is_interrupted:
-        checker.checks.owners_changed(at(checker.second))
-        checker.judge()
-    checker.answer(n1=DENIAL)
+    checker.answer(n1=DENIAL, n2=DENIAL)
     assert (checker.passed, checker.has()) == ([SLOT], False)
 
 

@@ -18,9 +18,10 @@ A voter confirms all values at once if it has forgotten nothing newer than the o
 usual case, and costs no request. Otherwise the values are checked one by one (`zephyr.replication.repair.value_check`).
 
 A slot from a current state file, and one that gets fewer owners, pass the same check with this node's own vote.
+Such a hand-over waits as long as only a silent owner can decide a value. It cannot keep the value in doubt, because
+fewer owners would then confirm it. Nor can it drop the value, because a silent owner is not lost.
 """
 
-from collections import Counter
 from collections.abc import Callable, Collection, Container, Iterable
 from math import inf
 from typing import Final, TypeAlias
@@ -41,9 +42,6 @@ SLICE_SLOTS: Final = 1024
 """Slots that one slice judges, in about 3 ms."""
 RETRY_S: Final = 0.5
 """Pause before a slot is judged again, because an owner has not answered about its values."""
-HAND_OVER_TRIES: Final = 3
-"""A hand-over cannot wait for ever for a living owner that is out of reach. Nor can it keep values in doubt, which
-fewer owners would then confirm."""
 
 _ADMITTED: Final = ""
 """Stands for the senders of the values that have come by a write, a hint or a read's repair."""
@@ -108,7 +106,6 @@ class SlotChecks:
         self._sent: dict[NodeId, _Sent] = {}
         self._due: set[int] = set()
         self._postponed: set[int] = set()
-        self._tries: Counter[int] = Counter()
         self._retry_s = inf
         self._absent: set[NodeId] = set()
         """The members that were dead, but not lost, at the last retry."""
@@ -159,13 +156,12 @@ class SlotChecks:
             found.difference_update(slots)
         if not self.open:
             self.open.clear()  # A set keeps its table otherwise.
-            self._sent, self._checked, self._began, self._tries = {}, {}, {}, Counter()
+            self._sent, self._checked, self._began = {}, {}, {}
             return
         for sent in self._sent.values():
             sent.remove(slots)
         for slot in slots:
             self._began.pop(slot, None)
-            self._tries.pop(slot, None)
             self._checked.pop(slot, None)
 
     def take_values(self, source: NodeId, states: dict[int, SlotState], known: dict[int, Version]) -> None:
@@ -212,13 +208,11 @@ class SlotChecks:
     def _retry(self, living: Container[NodeId], now: Instant) -> None:
         """Let the postponed slots be judged again, except for those that wait for the same dead owner as before.
 
-        That owner either returns, or the ring calls it lost. So a hand-over counts no try meanwhile.
+        That owner either returns, or the ring calls it lost.
         """
         holders, lost = self._audit.holders, self._audit.lost
         absent = {member.id for member in holders.members if member.id not in living and member.id not in lost}
         blocked = {slot for slot in self._postponed if not absent.isdisjoint(holders.owners(slot))}
-        for slot in blocked:
-            self._tries.pop(slot, None)
         waiting = blocked if absent == self._absent else set()
         self._due |= self._postponed - waiting
         self._postponed = waiting
@@ -280,9 +274,8 @@ class SlotChecks:
         else:
             self._checked.update(dict.fromkeys(slots, closed))
             doubts = {slot: SlotDoubt(min(known.values()), below, self._on_checked) for slot in slots}
-            self._tries.update([slot for slot in slots if slot not in self.pending])
-            for slot, doubt in doubts.items():
-                doubt.is_emptied, doubt.is_last_try = not voters.ids, self._tries[slot] >= HAND_OVER_TRIES
+            for doubt in doubts.values():
+                doubt.is_emptied = not voters.ids
             self._values.begin(doubts)
 
     def _inherit(

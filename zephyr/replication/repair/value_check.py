@@ -50,8 +50,6 @@ class SlotDoubt:
         """The version up to which the kept ones are verified."""
         self.is_emptied = False
         """Whether no owner was left to decide. The writes that were under way then stay, although they are older."""
-        self.is_last_try = False
-        """Whether to drop the values that only an owner which does not answer could confirm."""
         self.is_decided = True
 
 
@@ -135,14 +133,13 @@ class ValueCheck:
         voters = voters_of(self._transfers.settings, states, owners, audit.lost)
         is_anybody_silent = any(owner not in states and owner not in audit.lost for owner in owners)
         may_confirm = not (voters.are_too_few and is_anybody_silent)
-        may_wait = is_anybody_silent and not (doubt is not None and doubt.is_last_try)
         was_held = False
         for value in values:
             is_outdated = NEWER_VERSION in value.said.values()
             if not is_outdated and may_confirm and self._is_confirmed(value, voters, states):
                 if value.record:
                     self._transfers.take_confirmed(value, closed, now)
-            elif not is_outdated and may_wait:
+            elif not is_outdated and is_anybody_silent:
                 if doubt is not None:
                     doubt.is_decided = False
             elif value.record or self._store.drop_unconfirmed(slot, value.key, value.version):

@@ -173,5 +173,6 @@ NAMED: Final = {
     "mass-deletion-during-a-short-pause": "3-no-folder stall:n1",
     "mass-deletion-during-a-short-cut": "3-no-folder flap:n1",
     "two-removed-owners-compare": "4 split-with-etcd:n1,n3 suspend-late:n2@copy stop@switch+ resume etcd-stop add",
+    "silent-owners-during-a-hand-over": "3-no-folder term:n1 power-off:n2@copy kill:n1@copy",
 }
 """Sequences that must need no excuse, unless they are expected to fail. They are played at any depth."""
