@@ -389,6 +389,17 @@ def test_a_part_of_a_version_is_refused(kind, fields):
         kind.decode(fields)
 
 
+def test_a_hand_over_waits_for_departing_owners_that_are_silent_but_not_lost():
+    cluster = with_value()
+    cluster.write(b"newer", "n1", "n2")
+    cluster.silent.update({"n1", "n2"})
+    cluster.change(remove=("n1", "n2"))
+    assert not cluster.try_check("n0", 2000)
+    cluster.silent.clear()
+    assert cluster.try_check("n0", 2000)
+    assert (cluster["n0"].value, cluster["n0"].reports) == (b"newer", [])
+
+
 def test_a_hand_over_keeps_no_value_in_doubt_if_the_departing_owner_is_out_of_reach():
     cluster = with_value()
     cluster.delete_and_forget("n1", "n2")
