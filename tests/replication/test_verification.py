@@ -49,6 +49,20 @@ def test_the_watermark_stands_still_while_too_few_owners_answer(write_quorum, si
     assert cluster["n0"].verified == before
 
 
+def test_values_are_not_checked_round_after_round_while_the_owner_that_can_decide_one_is_silent():
+    cluster = with_value()
+    cluster.delete_and_forget("n1", "n2")
+    cluster.silent.add("n2")
+    compare_twice(cluster, "n0")
+    asked = []
+    cluster.intercept = lambda call, answer: asked.append(call.operation) or answer
+    compare_twice(cluster, "n0")
+    assert (Operation.CONFIRM in asked, cluster["n0"].value) == (False, b"value")
+    cluster.silent.clear()
+    compare_twice(cluster, "n0")
+    assert cluster["n0"].value is None
+
+
 def test_the_owners_of_a_round_acknowledge_no_write_below_what_it_verifies():
     cluster = with_value()
     deletion = cluster.stamp(None)

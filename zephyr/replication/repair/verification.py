@@ -51,6 +51,8 @@ class Verification:
         """The slots in which an owner of this round has forgotten more than this node has verified."""
         self._was_behind: set[int] = set()
         """Those that the last round has not verified."""
+        self._undecided: set[int] = set()
+        """The slots with a value that only a silent owner can decide. They wait for a round in which all answer."""
 
     def begin_round(self) -> None:
         """Forget the confirmations so far, and with them the values that were admitted since."""
@@ -129,6 +131,9 @@ class Verification:
             self._transfers.closing.proposal(now),
         )
         behind = {slot for slot in self._behind - busy if rebalancing.is_whole(slot)}
+        heard, ring = {self._id, *self._confirmed}, rebalancing.holding_ring
+        self._undecided = {slot for slot in self._undecided & behind if not heard.issuperset(ring.owners(slot))}
+        behind -= self._undecided
         watermarks.watch_admissions(below)
         rebalancing.value_check.begin(
             {
@@ -142,3 +147,5 @@ class Verification:
     def _on_checked(self, slot: int, doubt: SlotDoubt, _now: Instant) -> None:
         if doubt.is_decided:
             self._watermarks.verify([slot], doubt.closed)
+        else:
+            self._undecided.add(slot)
