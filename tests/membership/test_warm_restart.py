@@ -117,10 +117,13 @@ def test_a_file_is_current_unless_the_record_names_a_later_process(named, saver,
     assert (validity.kind, validity.last is not None) == ("full" if is_current else "single", is_current)
 
 
-def test_the_file_of_an_unrecorded_stop_is_current_while_the_record_is_the_same():
+def test_the_file_of_an_unrecorded_stop_is_current_while_the_same_members_hold_the_data():
     file = replace(FILE, stop="", record=ring().text, epoch=7)
     assert found(file, ring()).validity.kind == found(file, STOPPED).validity.kind == "full"
-    assert found(file, STOPPED.with_absence("n1", "back", None)).validity.last is None
+    joining = ring().next("n4", "n4 joined", put=[Place("n4", 1.0, "", 0)])
+    undone = joining.next("n4", "n4 removed", remove=["n4"])
+    assert found(replace(file, record=joining.text), undone).validity.last == undone
+    assert found(file, joining.advance("n1")).validity.last is None
 
 
 def test_a_full_stop_settles_the_ring_that_has_the_data():
