@@ -13,12 +13,22 @@ def progress_of(world: World) -> list[object]:
 
 
 def has_unnoticed_silence(world: World) -> bool:
-    """Return whether gossip has yet to give up a member that is beyond the partition, or has lost power."""
+    """Return whether gossip has yet to give up a member that is silent beside a partition or a loss of power."""
     return world.has_silence and any(
         row.gossip in ("alive", "suspect")
         for host, node in world.running().items()
         for row in node.view.members
-        if row.member.id in world.powered_off or not world.is_open(host, row.member.id)
+        if row.member.id in world.powered_off or row.member.id in world.paused or not world.is_open(host, row.member.id)
+    )
+
+
+def has_unnoticed_repair(world: World) -> bool:
+    """Return whether gossip still calls a member dead that runs, and is within reach again."""
+    running = world.running()
+    return any(
+        row.gossip == "dead" and row.member.id in running and world.is_open(host, row.member.id)
+        for host, node in running.items()
+        for row in node.view.members
     )
 
 

@@ -15,7 +15,7 @@ from math import inf
 from typing import Final
 
 from zephyr.chaos.sim.loss_watch import LossWatch
-from zephyr.chaos.sim.operations.calm import has_unnoticed_silence, is_calm, is_whole, progress_of
+from zephyr.chaos.sim.operations.calm import has_unnoticed_repair, has_unnoticed_silence, is_calm, is_whole, progress_of
 from zephyr.chaos.sim.operations.keys import Keys, ViolationError
 from zephyr.chaos.sim.operations.rules import ExitJudge, can_confirm, judge_loss_reports
 from zephyr.chaos.sim.operations.sides import SideJudge
@@ -112,6 +112,7 @@ class Play:
                     yield phase
             is_stopping = not world.paused.issuperset(world.signalled)
             is_passing = world.held or world.loading or is_stopping or has_unnoticed_silence(world)
+            is_passing = is_passing or (world.now_s - changed_s >= QUIET_S and has_unnoticed_repair(world))
             if (following := progress_of(world)) != state or is_passing:
                 state, changed_s = following, world.now_s
             quiet_s = world.now_s - changed_s
