@@ -400,6 +400,20 @@ def test_a_hand_over_waits_for_departing_owners_that_are_silent_but_not_lost():
     assert (cluster["n0"].value, cluster["n0"].reports) == (b"newer", [])
 
 
+@pytest.mark.parametrize("is_departing_owner_empty", [False, True])
+def test_a_hand_over_goes_on_without_a_silent_owner_only_if_enough_others_answer(is_departing_owner_empty):
+    cluster = with_value()
+    if is_departing_owner_empty:
+        cluster.delete_and_forget("n1", "n2")
+        cluster.restart("n2")
+    cluster.silent.add("n1")
+    cluster.change(remove=("n2",))
+    assert cluster.try_check("n0", 2000) is not is_departing_owner_empty
+    cluster.silent.clear()
+    assert cluster.try_check("n0", 2000)
+    assert cluster["n0"].value == (None if is_departing_owner_empty else b"value")
+
+
 def test_a_hand_over_keeps_no_value_in_doubt_if_the_departing_owner_is_out_of_reach():
     cluster = with_value()
     cluster.delete_and_forget("n1", "n2")
@@ -449,7 +463,11 @@ class Checker:
         )
         self.own_slots = OwnSlots(self.store, lambda _slot: standing)
         self.values = ValueCheck(self.transfers, self.own_slots, audit, lambda _slot: sorted({*owners} - {"n0"}))
-        self.checks = SlotChecks(self.transfers, self.own_slots, audit, self.values, self.passed.extend)
+        self.awaited = []
+        self.checks = SlotChecks(
+            self.transfers, self.own_slots, audit, self.values, self.passed.extend,
+            lambda node_ids, _slots: self.awaited.extend(node_ids),
+        )  # fmt: skip
         self.checks.owners_changed(at(began_s))
         self.begin(*slots)
 
@@ -681,6 +699,12 @@ def test_a_hand_over_drops_no_value_for_the_silence_of_an_owner_that_gossip_stil
         assert (checker.judge(), checker.has()) == (False, True)
     checker.answer(n1=DENIAL, n2=DENIAL)
     assert (checker.passed, checker.has()) == ([SLOT], False)
+
+
+def test_a_slot_is_reported_if_an_owner_is_lost_after_its_pages_and_leaves_too_few_for_a_value():
+    checker = in_doubt(IN_SYNC, lost=("n1", "n2"))
+    checker.answer()
+    assert (checker.passed, checker.has(), sorted(checker.reported)) == ([SLOT], True, ["n1", "n2"])
 
 
 def test_a_slot_that_is_fetched_anew_counts_no_vote_from_before():

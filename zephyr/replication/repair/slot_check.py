@@ -86,7 +86,9 @@ class SlotChecks:
         audit: LossAudit,
         values: ValueCheck,
         on_passed: Callable[[list[int]], None],
+        on_too_few: Callable[[list[NodeId], list[int]], None],
     ) -> None:
+        """`on_too_few` gets the silent owners without which a hand-over cannot judge some slots."""
         self.open: set[int] = set()
         self._began: dict[int, Version] = {}
         """When this node began to fetch each of them."""
@@ -103,6 +105,7 @@ class SlotChecks:
         self._audit = audit
         self._values = values
         self._on_passed = on_passed
+        self._on_too_few = on_too_few
         self._sent: dict[NodeId, _Sent] = {}
         self._due: set[int] = set()
         self._postponed: set[int] = set()
@@ -249,10 +252,12 @@ class SlotChecks:
         """Judge slots with the same evidence. `known` has each sender of values, and how far those are current."""
         audit, watermarks = self._audit, self._watermarks
         voters = voters_of(self._transfers.settings, states, owners, audit.lost)
-        is_anybody_silent = any(owner not in states and owner not in audit.lost for owner in owners)
-        if voters.are_too_few and is_anybody_silent and self._id in states:
-            self._pass([slot for slot in slots if slot not in self.pending], VERSION_ZERO)
-            return  # A silent owner is not lost. A slot from a state file waits for it, and a hand-over does not.
+        silent = [owner for owner in owners if owner not in states and owner not in audit.lost]
+        if voters.are_too_few and silent and self._id in states:
+            # A silent owner is not lost. It is still a source of the slots from a state file.
+            if handed_over := [slot for slot in slots if slot not in self.pending]:
+                self._on_too_few(silent, handed_over)
+            return
         others = [states[voter].closed for voter in voters.ids if voter != self._id]
         closed = min(others, default=watermarks.closed if voters.ids else VERSION_ZERO)
         closed = min(closed, self._transfers.closing.proposal(now))

@@ -11,7 +11,8 @@ them has forgotten more, it confirms only the values that it holds itself, and s
 
 A dropped value was deleted, or was the last copy of a cold key. But if one of its owners is lost, it may also be an
 acknowledged write that only that owner and the holder had. Its slot is then reported, unless the cache evicts:
-the last copy of a cold key looks the same, and is common there.
+the last copy of a cold key looks the same, and is common there. A slot is also reported if losses have left too
+few owners for a value that is kept. The audit may not see that, because an owner can be lost after its pages.
 
 A new owner's copy that the store has not admitted is checked in the same way, and stored if it is confirmed.
 """
@@ -120,11 +121,11 @@ class ValueCheck:
                 missing.update(lost)
         self._states = {}
         self._transfers.progress += 1
-        if at_risk and not self._store.has_evicted:
+        if at_risk:
             self._audit.report_unconfirmed(at_risk, missing, now)
 
     def _decide_slot(self, slot: int, values: list[DoubtedValue], now: Instant) -> list[NodeId]:
-        """Return the lost owners, if one of them may have had a value that is dropped."""
+        """Return the lost owners, if one of them may have had a value that is dropped, or deleted one that is kept."""
         audit, doubt = self._audit, None if values[0].record else self.doubts[slot]
         states = {owner: self._states[owner][slot] for owner in values[0].said if slot in self._states[owner]}
         closed = min([state.closed for state in states.values()], default=self._store.watermarks.closed)
@@ -133,10 +134,11 @@ class ValueCheck:
         voters = voters_of(self._transfers.settings, states, owners, audit.lost)
         is_anybody_silent = any(owner not in states and owner not in audit.lost for owner in owners)
         may_confirm = not (voters.are_too_few and is_anybody_silent)
-        was_held = False
+        was_held = was_kept = False
         for value in values:
             is_outdated = NEWER_VERSION in value.said.values()
             if not is_outdated and may_confirm and self._is_confirmed(value, voters, states):
+                was_kept = True
                 if value.record:
                     self._transfers.take_confirmed(value, closed, now)
             elif not is_outdated and is_anybody_silent:
@@ -147,7 +149,8 @@ class ValueCheck:
                 was_held = was_held or (not is_outdated and self._is_held_by(voters, value))
         if doubt is not None:
             doubt.closed = min(doubt.closed, closed)
-        return [owner for owner in owners if owner not in voters.ids] if was_held else []
+        is_at_risk = (was_held and not self._store.has_evicted) or (was_kept and voters.are_too_few)
+        return [owner for owner in owners if owner not in voters.ids] if is_at_risk else []
 
     def _is_confirmed(self, value: DoubtedValue, voters: Voters, states: dict[NodeId, SlotState]) -> bool:
         tally = Tally(value.version)

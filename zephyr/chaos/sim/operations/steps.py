@@ -175,6 +175,7 @@ NAMED: Final = {
     "two-removed-owners-compare": "4 split-with-etcd:n1,n3 suspend-late:n2@copy stop@switch+ resume etcd-stop add",
     "silent-owners-during-a-hand-over": "3-no-folder term:n1 power-off:n2@copy kill:n1@copy",
     "departing-owners-beyond-the-cut": "3 drain:n1 drain:n2@copy split-with-etcd:n3@copy",
+    "hand-over-without-the-third-owner": "3-no-folder split-with-etcd:n1 power-off:n2 drain:n2",
     "join-undone-during-a-stop": "4 add split-with-etcd:n5@copy term-all@copy",
 }
 """Sequences that must need no excuse, unless they are expected to fail. They are played at any depth."""
