@@ -16,6 +16,7 @@ from zephyr.chaos.sim.loss_watch.reports import Reports
 from zephyr.chaos.sim.loss_watch.rival_rings import RivalRings
 from zephyr.chaos.sim.loss_watch.standing import Standing, is_loading
 from zephyr.chaos.sim.simulator import Simulation
+from zephyr.membership.removals import leaving_ids
 from zephyr.node import Node
 from zephyr.protocol.model import NodeId
 from zephyr.ring.record import Place, RingRecord
@@ -51,7 +52,7 @@ class LossWatch:
         self._lives: dict[NodeId, Life] = {}
         self._unhealed: dict[NodeId, tuple[Ring, ...]] = {}
         """Each node that was killed, or removed while unresponsive, since the cluster last healed -> its rings."""
-        self._is_healed = self._is_reading = False
+        self._is_healed = self._is_reading = self._has_mass_deletions = False
         self._has_news = False
         """Whether something has happened that the copies have yet to follow."""
 
@@ -78,8 +79,11 @@ class LossWatch:
         """Enclose a mass deletion, and note which nodes have lacked a write all the while."""
         yield
         self.follow()
+        self._has_mass_deletions = True
+        self._note_mass_deletion({item: node for item, node in self._nodes().items() if not self._is_out(item)})
+
+    def _note_mass_deletion(self, members: dict[NodeId, Node]) -> None:
         nodes = self._nodes()
-        members = {node_id: node for node_id, node in nodes.items() if not self._is_out(node_id)}
         removed = {node_id: node for node_id, node in nodes.items() if self._lives[node_id].was_removed}
         for copies in self.copies.values():
             copies.note_mass_deletion(members, removed)
@@ -296,6 +300,8 @@ class LossWatch:
         for node_id, known in list(self._out.items()):
             if record.owner_place(node_id) not in (None, known.owner_place(node_id)):
                 del self._out[node_id]
+        if self._has_mass_deletions and record.config.replicas == 1 and last is not None and leaving_ids(last):
+            self._note_mass_deletion({})  # The new owners have got the deletions of a node that leaves.
         for node_id in self._unhealed:
             if not self._simulation.is_running(node_id):  # It may get further slots before anybody knows.
                 self.reports.allow(node_id, self._rings)

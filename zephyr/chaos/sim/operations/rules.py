@@ -80,9 +80,12 @@ def judge_loss_reports(world: World, watch: LossWatch, wait: Callable[[float], N
 def can_confirm(world: World, record: RingRecord | None) -> bool:
     """Return whether all nodes that run can confirm their ring, by etcd or by a majority. Only then must they serve."""
     members = set(() if record is None else record.voters)
-    if len(world.sides()) > 1 or 2 * len(members & {*world.paused, *world.powered_off}) > len(members):
+    silent = members & {*world.paused, *world.powered_off}
+    if len(world.sides()) > 1 or 2 * len(silent) > len(members):
         return False
     if world.settings.etcd:
         return world.all_reach_etcd
+    if 2 * len(silent) == len(members) and min(members, default="") in silent:
+        return False  # Of two halves, the one with the lowest id goes on.
     members = set(() if record is None else record.ids)
     return 2 * len(members & set(world.running())) > len(members)
