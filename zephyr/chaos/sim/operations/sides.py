@@ -87,12 +87,18 @@ class SideJudge:
             shared = _shared(shared, sides, self._ask(shared, hosts, is_write=True))
         if shared:
             return f"two-sides: both {' and '.join(map(','.join, sides))} take writes of {shared[0].decode()}", serving
-        # An owner that has started again may wait for a silent member before it counts for reads.
-        if not self._world.catching_up:
+        if not self._is_anybody_catching_up():
             failures = self._ask(keys, sorted({host for _, host in owed}), is_write=False) | failures
         for key, host in filter(failures.__contains__, owed):
             return f"majority: {host} does not serve {key.decode()}: {failures[key, host]}", serving
         return "", serving
+
+    def _is_anybody_catching_up(self) -> bool:
+        """An owner that has started again, or got its place back, may wait for a silent member before it counts."""
+        return bool(self._world.catching_up) or any(
+            node.record is not None and node.record.step == "settled" and node.rebalancing.is_copying
+            for node in self._world.running().values()
+        )
 
     def _keys(self) -> list[bytes]:
         rings = [node.ring for node in self._world.running().values()]
