@@ -103,11 +103,12 @@ def test_a_member_keeps_the_number_of_the_record_that_added_it():
     assert heavier.place("n1") == Place("n1", 3.0, "", 1)
 
 
-def test_a_member_that_is_put_back_while_its_data_is_still_read_has_never_lost_its_place():
+def test_a_member_that_is_put_back_while_it_still_gets_writes_has_never_lost_its_place():
     leaving = first("n1", "n2", "n3").next("n1", "removed", remove=["n2"], lost=["n3"])
     put = [Place("n2", 2.0, "", 0)]
     assert leaving.next("n1", "n2 joined", put=put).place("n2") == Place("n2", 2.0, "", 1)
     assert leaving.next("n1", "n2 joined", put=put, lost=["n2"]).place("n2").since == 3
+    assert leaving.advance("n1").next("n2", "takeover", put=put, lost=["n1"]).place("n2").since == 1
     assert leaving.advance("n1").advance("n1").next("n1", "n2 joined", put=put).place("n2").since == 5
 
 

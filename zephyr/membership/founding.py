@@ -187,8 +187,7 @@ class RingFounder:
         places = _first_places(present)
         why = "no member of the ring is left; the present nodes take over"
         handing_off = [item for item in leaving_ids(record) if item not in present and self._liveness.is_heard(item)]
-        staying = present if record.step == "copy" else ()  # Until the switch, a drained member has all of its data.
-        gone = (*record.ids, *[item for item in leaving_ids(record) if item not in handing_off and item not in staying])
+        gone = (*record.ids, *[item for item in leaving_ids(record) if item not in handing_off and item not in present])
         return record.next(self._settings.id, why, put=places, lost=gone, config=self._own_config)
 
     @property

@@ -132,12 +132,6 @@ class Copies:
         if node_id in self.holders or (node_id in self._saved and self._causes[node_id]):
             self._causes[node_id], self._has_new_loss = self._causes.get(node_id, NO_CAUSE) | cause, True
 
-    def release(self, node_id: NodeId) -> None:
-        """Take note of a former owner whose place ends after the switch. What it has handed on is no copy any more."""
-        if node_id not in self._causes:
-            self._holders.discard(node_id)
-            self._saved.discard(node_id)
-
     def _forget_lack(self, node_id: NodeId) -> None:
         self._passed_over.pop(node_id, None)
         self._forgetful.discard(node_id)

@@ -330,9 +330,6 @@ class LossWatch:
             if cause is not None:
                 life.was_removed = True
                 self._lose(node_id, cause, without_owner=NO_OWNER_STAYED if life.has_saved_without_etcd else NO_CAUSE)
-        else:
-            for copies in self.copies.values():
-                copies.release(node_id)
         if node_id in record.holders.lost:
             self.reports.allow(node_id, self._rings)
         if last.config.replicas > 1:
