@@ -42,6 +42,17 @@ def test_the_lag_and_the_rounds_keep_ahead_of_forgetting(*, node, closing, is_ow
     assert (closing.proposal(NOW), closing.interval_s(NOW)) == (ago(lag_s), interval_s)
 
 
+def test_the_clock_of_a_check_stands_still_without_the_ownership_lease(closing):
+    closing.follow_lease(0.0, NOW)
+    assert closing.proposal(NOW) == version_after(0)
+    end, later = at(10_005), at(10_100)
+    closing.follow_lease(end.monotonic_s, NOW)
+    closing.follow_lease(end.monotonic_s, end)
+    assert closing.proposal(end) == closing.proposal(later) == ago(LAG_MAX_S)
+    closing.follow_lease(later.monotonic_s + 1, later)
+    assert closing.proposal(later) == ago(LAG_MAX_S, later)
+
+
 def test_a_peer_whose_clock_is_ahead_does_not_shorten_the_lag(closing):
     closing.note_forgotten(ago(-10))
     assert closing.proposal(NOW) == ago(LAG_MAX_S)
