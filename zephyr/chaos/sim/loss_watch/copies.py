@@ -236,14 +236,17 @@ class Copies:
         return UNCHECKED if has_no_decider and Standing.SAVED in of_owners else IN_A_FILE
 
     def _is_unconfirmed(self, standings: Standings) -> bool:
-        """Return whether losses have left too few holders, beside a trusted owner that can confirm no value."""
+        """Return whether losses have left too few holders, beside a trusted owner that can confirm no value.
+
+        During a change, that may be an owner by either ring.
+        """
         causes = self._causes.values()
         if not (self._forgetful and causes and IN_A_FILE not in causes and all(causes) and self._is_with_minority):
             return False
         return any(
             standings.standing(item, self.slot) != Standing.NONE
             and not self.older_values({item: standings.last_node(item)})
-            for item in self._forgetful.intersection(self._owners)
+            for item in self._forgetful
         )
 
     def _note_lapse(self, files: set[NodeId], standings: Standings) -> None:
