@@ -28,12 +28,12 @@ class Shrinking:
         self.node = self.sides["n1"].rebalancing
         self.second = 1.0
 
-    def run(self, seconds: float, living=IDS, refusal=None) -> None:
-        """Let n1 work. `refusal` is the status with which n3 replies to everything."""
+    def run(self, seconds: float, living=IDS, refusal=None, refusing="n3") -> None:
+        """Let n1 work. `refusal` is the status with which one member replies to everything."""
         for _ in range(int(seconds * 10)):
             self.second += 0.1
             for call in self.sides["n1"].poll(living, at(self.second)):
-                is_refused = refusal is not None and call.node_id == "n3"
+                is_refused = refusal is not None and call.node_id == refusing
                 reply = (refusal, ()) if is_refused else self.sides[call.node_id].serve(call, at(self.second))
                 self.node.transfers.calls.on_answered(PeerAnswered(call.call_id, *reply), at(self.second))
             assert self.node.is_in_sync(key_slot(KEYS[0]))
@@ -60,12 +60,10 @@ def test_it_goes_on_after_calls_have_failed():
     assert cluster.sides["n1"].value(KEYS[0]) == b"only at the leaver"
 
 
-@pytest.mark.parametrize(
-    ("living", "refusal", "waits"),
-    [(IDS[:2], None, False), (IDS, Status.UNREACHABLE, False), (IDS, Status.UNCONFIRMED, True)],
-    ids=["dead", "out of reach", "busy"],
-)
-def test_it_waits_for_a_busy_member_and_not_for_one_that_is_gone(living, refusal, waits):
+@pytest.mark.parametrize("member", ["n2", "n3"], ids=["it stays", "it departs"])
+@pytest.mark.parametrize("refusal", [None, Status.UNREACHABLE, Status.UNCONFIRMED], ids=["dead", "unreachable", "busy"])
+def test_it_waits_for_a_silent_member_only_if_that_one_departs_and_always_for_a_busy_one(member, refusal):
     cluster = Shrinking()
-    cluster.run(pacing.REBALANCING.tries_max, living, refusal)
-    assert cluster.node.is_copying is waits
+    living = {*IDS} - {member} if refusal is None else IDS
+    cluster.run(pacing.REBALANCING.tries_max, living, refusal, member)
+    assert cluster.node.is_copying is (member == "n3" or refusal == Status.UNCONFIRMED)
