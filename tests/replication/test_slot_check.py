@@ -463,10 +463,9 @@ class Checker:
         )
         self.own_slots = OwnSlots(self.store, lambda _slot: standing)
         self.values = ValueCheck(self.transfers, self.own_slots, audit, lambda _slot: sorted({*owners} - {"n0"}))
-        self.awaited = []
         self.checks = SlotChecks(
-            self.transfers, self.own_slots, audit, self.values, self.passed.extend,
-            lambda node_ids, _slots: self.awaited.extend(node_ids),
+            self.transfers, self.own_slots, audit, self.values,
+            on_passed=self.passed.extend, on_too_few=lambda _node_ids, _slots: None,
         )  # fmt: skip
         self.checks.owners_changed(at(began_s))
         self.begin(*slots)

@@ -85,6 +85,7 @@ class SlotChecks:
         own_slots: OwnSlots,
         audit: LossAudit,
         values: ValueCheck,
+        *,
         on_passed: Callable[[list[int]], None],
         on_too_few: Callable[[list[NodeId], list[int]], None],
     ) -> None:
