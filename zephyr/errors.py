@@ -9,6 +9,8 @@ EXIT_CONFIG = 64
 """Exit code of a node with settings that cannot work."""
 EXIT_FAULT = 70
 """Exit code of a node after an unexpected exception."""
+EXIT_DATA_LOST = 74
+"""Exit code of a node that has stopped as it was told to, but could not hand off or save all its data."""
 
 
 class ZephyrError(Exception):

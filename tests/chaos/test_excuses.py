@@ -112,5 +112,5 @@ def test_a_history_promises_nothing_only_once_as_many_owners_are_lost_as_acknowl
 
 
 def test_a_drain_timeout_runs_out_only_in_the_time_that_the_manual_gives():
-    assert (has_timed_out(52.9, 55), has_timed_out(53.1, 55)) == (False, True)
+    assert (has_timed_out(2.1), has_timed_out(1.9)) == (False, True)
     assert "within its last two seconds" in " ".join((ROOT / EXCEPTIONS).read_text().split())

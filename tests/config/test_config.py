@@ -365,12 +365,12 @@ def test_a_short_drain_timeout_needs_no_shutdown_delay(capsys):
     assert shown(capsys, "--drain-timeout", "4s")["shutdown-delay"]["value"] == "2s"
 
 
-def test_a_state_folder_lengthens_the_default_drain_timeout_only(capsys, monkeypatch):
-    assert shown(capsys)["drain-timeout"]["value"] == "9s"
+def test_a_stop_has_no_time_limit_unless_one_is_set(capsys, monkeypatch):
+    assert shown(capsys)["drain-timeout"]["value"] == "none"
     monkeypatch.setenv("ZEPHYR_STATE_DIR", "~/state")
     settings = shown(capsys)
     assert settings["state-dir"]["value"] == f"{os.environ['HOME']}/state"
-    assert settings["drain-timeout"]["value"] == "55s"
+    assert settings["drain-timeout"]["value"] == "none"
     assert shown(capsys, "--drain-timeout", "9s")["drain-timeout"]["value"] == "9s"
 
 

@@ -22,7 +22,7 @@ def test_repeated_sigterms_do_not_abort_the_drain():
         block_until(lambda: get(process.http, "/readyz")[0] == 200)
         block_until(lambda: process.terminate() or process.poll() is not None)
         assert process.returncode == 0
-        assert process.log.text().count("drain_timeout_s") == 1
+        assert process.log.text().count("drain_timeout=") == 1
 
 
 @pytest.mark.nightly

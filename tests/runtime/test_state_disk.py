@@ -45,7 +45,7 @@ def folder(tmp_path):
 
 
 async def opened(folder, node_id="n1", cluster="dev"):
-    disk = StateDisk(Settings(id=node_id, cluster=cluster, state_dir=str(folder)))
+    disk = StateDisk(Settings(id=node_id, cluster=cluster, state_dir=str(folder), drain_timeout=9.0))
     await disk.open()
     return disk
 

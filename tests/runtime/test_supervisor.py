@@ -112,7 +112,7 @@ def test_a_sigterm_to_every_process_as_systemd_sends_it_drains_all_members():
         members = children(machine)
         for pid in members:
             os.kill(pid, signal.SIGTERM)
-        block_until(lambda: machine.log.text().count("drain_timeout_s") == 2)
+        block_until(lambda: machine.log.text().count("drain_timeout=") == 2)
         machine.terminate()
         assert machine.wait(WAIT_MAX_S) == 0
 

@@ -53,6 +53,11 @@ class RingInstaller:
         """The rings of the current record. The next step of a ring change needs the same ones."""
 
     @property
+    def read_ring(self) -> Ring:
+        """The ring that reads use, with the members that it has lost."""
+        return self._built[1] if self.record is not None and self.record.step == "copy" else self.ring
+
+    @property
     def is_building(self) -> bool:
         """Whether `build` has work."""
         return self._next is not None and not self._complete_rings()

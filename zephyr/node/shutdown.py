@@ -2,15 +2,17 @@
 
 `zephyr.membership.restarts` has the table of states. This module says which of its events hold for the process, by the
 tables of `zephyr.membership.stop_policy`, and executes the decisions. Before a node broadcasts its leave, it delivers
-its pending pub/sub messages (`zephyr.pubsub.shutdown`).
+its pending pub/sub messages (`zephyr.pubsub.shutdown`). It exits with an error if it leaves data behind.
 """
 
+from functools import partial
 from math import inf
 from typing import Final
 
 from msgspec.structs import replace
 
-from zephyr.config import Settings
+from zephyr.config import STALL_MAX_S, Settings
+from zephyr.errors import EXIT_DATA_LOST
 from zephyr.membership.restarts import Decision, Event, State, rows_of
 from zephyr.membership.stop_policy import HandoffFact, WayOutFacts, way_out_rule_for
 from zephyr.membership.stopping import (
@@ -26,7 +28,9 @@ from zephyr.membership.stopping import (
 )
 from zephyr.membership.turns import patience_for
 from zephyr.node.control import ControlPlane
+from zephyr.node.left_behind import keys_left_behind, remaining_members
 from zephyr.node.ring_installer import RingInstaller
+from zephyr.node.stop_times import StopTimes
 from zephyr.node.timeline import note
 from zephyr.protocol.events import (
     Departure,
@@ -47,45 +51,23 @@ from zephyr.store.store import Store
 
 HAND_OVER_LOOK_S: Final = 0.05
 """Interval at which a node checks whether other members have copied its data, or whether it may keep its place."""
-GOODBYE_S: Final = 1.5
-"""Time reserved for leaving: to end the lease, and to inform the other nodes."""
 LEAVE_LINGER_S: Final = 0.5
 """Time for which a node still serves peers after it has left, until they have learned of it."""
 VACATE_MAX_S: Final = 5.0
 """Further time in which it tries to give up its place, if all members leave. A place that stays looks like a crash."""
-GATHER_S: Final = 0.3
-"""Least time before a decision, in which the node hears of other members that got their signal at the same moment."""
 ETCD_SHARE: Final = 0.15
 """Share of the time after the shutdown delay for which a node tries to get a record into etcd."""
-SAVED_BYTES_PER_S: Final = 50 << 20
-"""Pace of a slow disk. A node that could save at once does not wait in the time that it would need at this pace."""
 PROPOSE_AGAIN_S: Final = 0.25
 ASK_MAX_S: Final = 0.25
 """Longest pause between two ping rounds that check whether the other members hold their data."""
+QUIET_S: Final = 2.0
+"""After this long without news of its handoff, a node pings the new owners. A large cluster probes each one seldom."""
 FINISH_S: Final = 0.25
 """Time in which all members learn of an absence, and the writes that they began before reach their owners."""
 ORDER_KEPT_S: Final = 5.0
 """Time for which a node tries to get an operator's full stop into the ring record."""
 _PLANNING: Final = ("running", "deciding", "handing off")
 """The states whose events depend on the other members."""
-
-
-class _Times:
-    """The deadlines of a shutdown, in monotonic seconds, derived from the time of the signal."""
-
-    def __init__(self, signal_s: float, serve_s: float, settings: Settings) -> None:
-        self.signal_s = signal_s
-        self.served_until_s = signal_s + serve_s
-        self.delay_until_s = signal_s + max(serve_s, GATHER_S if settings.state_dir else 0.0)
-        self.end_s = signal_s + settings.drain_timeout - GOODBYE_S
-
-    def span_s(self, share: float) -> float:
-        """Return a share of the time after the shutdown delay."""
-        return share * max(0.0, self.end_s - self.delay_until_s)
-
-    def is_past(self, share: float, now: Instant, reserved_s: float = 0.0) -> bool:
-        """Return whether such a share is over, or no more than the reserved time is left."""
-        return now.monotonic_s >= min(self.delay_until_s + self.span_s(share), self.end_s - reserved_s)
 
 
 class Shutdown:
@@ -112,7 +94,7 @@ class Shutdown:
         self._due_s = inf
         self._state_ends_s = -inf
         """The earliest end of the states `finishing` and `lingering`."""
-        self._times: _Times | None = None
+        self._times: StopTimes | None = None
         """None before the signal."""
         self._version_at_signal = NO_RING
         self._command: StopRequested | None = None
@@ -128,6 +110,8 @@ class Shutdown:
         self._is_recorded = self._is_saving = False
         self._shortage = ""
         """Why the state folder could not take the file."""
+        self._loss: str | None = None
+        """What this node leaves behind, for operators. None until it has left without saving, or has saved."""
 
     @property
     def has_begun(self) -> bool:
@@ -159,10 +143,20 @@ class Shutdown:
         """Return the monotonic second at which `poll` has work."""
         return self._due_s
 
+    @property
+    def exit_s(self) -> float:
+        """The monotonic second at which the process must end with `overdue_stop`. A save has its own limit."""
+        times = self._times
+        return inf if times is None or (self._is_saving and not times.is_limited) else times.exit_s
+
+    def overdue_stop(self) -> Stop:
+        """Return how the process ends if it has not reached `stopped` in time."""
+        return self._stop("the shutdown ran out of time")
+
     def begin(self, event: LeaveRequested, now: Instant) -> list[Effect]:
         """Take note of the signal."""
         if self._times is None:
-            self._times = _Times(now.monotonic_s, event.serve_s, self._settings)
+            self._times = StopTimes(now.monotonic_s, event.serve_s, self._settings)
             self._version_at_signal = version_of(self._reconciler.record)
             self._due_s = self._times.delay_until_s if self.state == "running" else self._due_s
         return self._follow_table(now)
@@ -180,7 +174,10 @@ class Shutdown:
 
     def on_saved(self, event: StateSaved, now: Instant) -> list[Effect]:
         """Take note that nothing is left to do before the exit."""
+        unsaved = self._store.items - round(self._store.items * event.saved_share)
         self._is_saving = False
+        self._loss = f"its state file lacks about {unsaved} keys: {event.error}" if unsaved else ""
+        self._follow_progress(now)
         return [note(now, "state-saved", self._settings.id, event.error or "complete")]
 
     def poll(self, now: Instant) -> list[Effect]:
@@ -193,8 +190,19 @@ class Shutdown:
             return []
         if now.monotonic_s >= self._due_s and self.state in _PLANNING:
             self._due_s = now.monotonic_s + HAND_OVER_LOOK_S
+            self._follow_progress(now)
             self._plan = self._make_plan(now)
+        elif self.state == "retiring":
+            self._follow_progress(now)
         return self._follow_table(now)
+
+    def _follow_progress(self, now: Instant) -> None:
+        """The stop advances when the ring changes, when a member copies or loads data, and when the save ends."""
+        record, progress = self._reconciler.record, self._reconciler.progress
+        if self._times is not None and record is not None:
+            reports = [progress.own, *[progress.report(node_id) for node_id in record.ids]]
+            copied = [report.copied for report in reports if report.is_copying]
+            self._times.follow((record.places, record.step, copied, self._loss), now.monotonic_s)
 
     def _is_stopping_now(self, stop: Absence | None) -> bool:
         """Return whether a full stop names a process that still runs. Otherwise it is from before this node's start.
@@ -225,16 +233,24 @@ class Shutdown:
             effects += self._execute(row.decision, now)
             self.state, self._plan = row.following, None
         self._plan = None
-        if self.state == "deciding":
-            self._reconciler.progress.watch("stop", None, HAND_OVER_LOOK_S, ASK_MAX_S, now, awaited=self._awaited)
-        else:
-            self._reconciler.progress.unwatch("stop")
+        self._watch_members(now)
         if self.state not in _PLANNING:
             is_waiting = self.state == "finishing" or (self.state == "holding" and not self._is_held())
             is_waiting = is_waiting or self._is_vacating(now)
             self._due_s = now.monotonic_s + HAND_OVER_LOOK_S if is_waiting else inf
             self._due_s = self._state_ends_s if now.monotonic_s < self._state_ends_s else self._due_s
         return effects
+
+    def _watch_members(self, now: Instant) -> None:
+        progress, record, times = self._reconciler.progress, self._reconciler.record, self._times
+        is_quiet = times is not None and now.monotonic_s >= times.advanced_s + QUIET_S
+        if self.state == "deciding":
+            progress.watch("stop", None, HAND_OVER_LOOK_S, ASK_MAX_S, now, awaited=self._awaited)
+        elif self.state == "handing off" and record is not None and is_quiet:
+            copying = partial(progress.lagging, record.ids, record.version, must_have_copied=True)
+            progress.watch("stop", record.version, QUIET_S, QUIET_S, now, awaited=copying)
+        else:
+            progress.unwatch("stop")
 
     def _awaited(self) -> list[NodeId]:
         """Return the members to ask. One that stops too need only say once that it holds its data."""
@@ -275,16 +291,17 @@ class Shutdown:
     def _finish_pubsub(self, now: Instant) -> bool:
         """Advance the pub/sub shutdown. Return whether it is done, or has run out of time."""
         times = self._times
-        exit_s = (now.monotonic_s if times is None else times.signal_s) + self._settings.drain_timeout
+        exit_s = now.monotonic_s + min(self._settings.drain_timeout, STALL_MAX_S) if times is None else times.exit_s
         served_until_s = -inf if times is None else times.served_until_s
         return self._pubsub.finish(served_until_s, exit_s - 2 * LEAVE_LINGER_S, now.monotonic_s)
 
-    def _way_out(self, plan: StopPlan, times: _Times, now: Instant) -> Event | None:
+    def _way_out(self, plan: StopPlan, times: StopTimes, now: Instant) -> Event | None:
         """Return how a node that has received its signal can stop. None while it waits."""
-        record = self._reconciler.record
-        saving_s = 0.0 if plan.record is None else self._store.bytes_used / SAVED_BYTES_PER_S
+        record, now_s = self._reconciler.record, now.monotonic_s
+        unsaved_bytes = 0 if plan.record is None else self._store.bytes_used
+        is_late = times.is_past(LAST_CHANCE_SHARE, now_s)
         has_record = plan.record is not None and not (plan.needs_etcd and self._is_etcd_failing(now))
-        is_patient = bool(plan.obstacle) and not times.is_past(plan.patience, now, saving_s)
+        is_patient = bool(plan.obstacle) and not times.is_past(plan.patience, now_s, unsaved_bytes)
         has_place = record is not None and record.place(self._settings.id) is not None
         facts = WayOutFacts(
             "deciding" if self.state == "deciding" else "handing off",
@@ -293,7 +310,7 @@ class Shutdown:
             self._handoff_fact(),
             "being copied" if self._is_being_copied() else "not being copied",
             "in the ring" if has_place else "out of the ring",
-            "out of time" if times.is_past(1.0, now) else "late" if times.is_past(LAST_CHANCE_SHARE, now) else "early",
+            "out of time" if times.is_past(1.0, now_s) else "late" if is_late else "early",
         )
         return way_out_rule_for(facts).event
 
@@ -336,7 +353,7 @@ class Shutdown:
             return False
         if record is None or times is None or record.absence is not None or record.place(self._settings.id) is None:
             return False
-        return now.monotonic_s < min(self._state_ends_s + VACATE_MAX_S, times.end_s + GOODBYE_S - LEAVE_LINGER_S)
+        return now.monotonic_s < min(self._state_ends_s + VACATE_MAX_S, times.exit_s - LEAVE_LINGER_S)
 
     def _own_absence(self) -> Absence | None:
         record = self._reconciler.record
@@ -387,12 +404,32 @@ class Shutdown:
             case "save":
                 return self._save(now)
             case "leave":
+                self._loss = self._loss if self._is_saving else self._known_loss()
                 return control.swim.leave(now) + (control.etcd.leave(now) if control.etcd is not None else [])
             case "linger":
                 self._state_ends_s = now.monotonic_s + LEAVE_LINGER_S
             case "exit":
-                return [Stop(0, "stopped for a restart" if self._is_recorded else "left the cluster")]
+                return [self._stop("stopped for a restart" if self._is_recorded else "left the cluster")]
         return []
+
+    def _stop(self, reason: str) -> Stop:
+        loss = self._known_loss()
+        return Stop(EXIT_DATA_LOST, f"{reason}, and {loss}") if loss else Stop(0, reason)
+
+    def _known_loss(self) -> str:
+        """Return what this node leaves behind if it exits now. Without a state folder, the last nodes owe nothing."""
+        reconciler, rings, items = self._reconciler, self._rings, self._store.items
+        record = rings.record
+        if self._loss is not None or record is None or not items:
+            return self._loss or ""
+        remaining = set[NodeId]() if record.full_stop is not None else remaining_members(reconciler, record, rings.view)
+        should_save = self._can_save() or bool(self._control.swim.member.extension("cannot_save"))
+        if self._is_saving or (should_save and not remaining and not no_place(record, self._settings.id)):
+            return f"up to {items} keys were not saved"
+        if not remaining:
+            return ""
+        count = keys_left_behind(reconciler, record, remaining, self._store, read=rings.read_ring, new=rings.ring)
+        return f"the remaining members lack up to {count} keys that it could not hand off" if count else ""
 
     def _announce(self, state: MemberState, now: Instant) -> list[Effect]:
         swim = self._control.swim

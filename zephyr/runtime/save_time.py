@@ -10,7 +10,7 @@ from math import ceil
 from pathlib import Path
 
 from zephyr.config import Settings
-from zephyr.node.shutdown import SAVED_BYTES_PER_S
+from zephyr.node.stop_times import SAVED_BYTES_PER_S
 
 FINISH_S = 2.0
 FINISH_SHARE = 0.2

@@ -1,7 +1,8 @@
 """Reads and writes the state file of a warm restart, as opaque bytes, without blocking the event loop.
 
 A failing disk may cost data, but never prevents the start or the exit: each call runs in a thread, is given up after
-`STALL_MAX_S`, and its failure is logged.
+`STALL_MAX_S`, and its failure is logged. The file takes its place with its first piece, because any beginning of it can
+be loaded, and a supervisor may kill the process at any moment.
 """
 
 import asyncio
@@ -14,7 +15,7 @@ from typing import TypeVar
 
 import structlog
 
-from zephyr.config import Settings
+from zephyr.config import STALL_MAX_S, Settings
 from zephyr.documents.notices import notice
 from zephyr.runtime.save_time import SaveTime
 from zephyr.system import heap
@@ -28,7 +29,6 @@ PIECE_BYTES = 4 << 20
 """Bytes of one call to the disk. One piece is made while the previous one is written, and sits in the page cache."""
 PIECE_MAX_S = 0.1
 """Small entries fill a piece slowly, and saving can end only between two pieces."""
-STALL_MAX_S = 20.0
 RELEASE_MAX_S = 1.0
 REMOVE_AGAIN_S = 5.0
 PROGRESS_PERIOD_S = 2.0
@@ -36,6 +36,7 @@ HEADROOM_SHARE = 1 / 2
 """A file in memory (tmpfs) may take this share of what the process has left below its limit."""
 
 _IN_MEMORY = "--state-dir is in memory, and more would exceed the memory limit"
+_KILLED = "the process was killed; let its supervisor wait longer"
 _T = TypeVar("_T")
 log: structlog.stdlib.BoundLogger = structlog.get_logger("zephyr")
 
@@ -62,6 +63,8 @@ class StateDisk:
         """Why `open` has failed."""
         self._reserved: FolderWriter | None = None
         self._has_begun_saving = False
+        self.saved_bytes = 0
+        """How much of the state is in the file that the next process would load."""
         self.time = SaveTime(settings)
         self.exit_s = inf
         """The monotonic second at which the process exits, saved or not."""
@@ -277,10 +280,8 @@ class StateDisk:
                 raise  # A thread still uses the file.
             except OSError as error:
                 problem = error_name(error)
-            async with self._lock:
-                await _call(partial(writer.finish, problem))
-                self._is_unspent = self._is_outdated = False
-                self.problem = ""
+            await self._publish(partial(writer.finish, problem))
+            self.saved_bytes = writer.size_bytes
         except OSError as error:
             log.warning("state-not-written", file=str(self._folder.path), reason=problem or error_name(error))
             return problem or error_name(error)
@@ -292,6 +293,13 @@ class StateDisk:
             log.info("state-written", bytes=writer.size_bytes, took_s=progress.took_s)
         return problem
 
+    async def _publish(self, put_in_place: Callable[[], None]) -> None:
+        """Let the new file replace that of the previous process. Raises OSError."""
+        async with self._lock:
+            await _call(put_in_place)
+            self._is_unspent = self._is_outdated = False
+            self.problem = ""
+
     async def _write(self, writer: FolderWriter, state: Iterator[bytes], progress: _ProgressLog) -> None:
         """Raises OSError, also when time or memory runs out."""
         room_bytes = max(writer.reserved_bytes, await _call(self._memory_room_bytes))
@@ -301,6 +309,9 @@ class StateDisk:
                 raise OSError(_IN_MEMORY)
             progress.add(len(piece))
             _, piece = await asyncio.gather(_call(partial(writer.write, piece)), _next_piece(state))
+            if piece and not writer.is_published:
+                await self._publish(partial(writer.publish, _KILLED))
+            self.saved_bytes = writer.size_bytes if writer.is_published else 0
             if piece and monotonic_s() > self.exit_s - self.time.finish_s:
                 raise OSError("--drain-timeout is too short")
 

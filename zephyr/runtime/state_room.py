@@ -7,9 +7,10 @@ from typing import Final
 
 import structlog
 
+from zephyr.config import STALL_MAX_S
 from zephyr.node.view import NodeView
 from zephyr.protocol.events import StateRoomChanged
-from zephyr.runtime.state_disk import STALL_MAX_S, StateDisk
+from zephyr.runtime.state_disk import StateDisk
 from zephyr.store.state_size import MARGIN_SHARE
 from zephyr.system.clock import monotonic_s
 from zephyr.system.errors import error_name

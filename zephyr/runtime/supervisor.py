@@ -31,7 +31,7 @@ from zephyr.config import (
     parse_setting,
     validated,
 )
-from zephyr.errors import EXIT_CONFIG, EXIT_FAULT, ConfigError
+from zephyr.errors import EXIT_CONFIG, EXIT_DATA_LOST, EXIT_FAULT, ConfigError
 from zephyr.system import signals
 from zephyr.system.addresses import check_listener
 from zephyr.system.children import die_with_parent
@@ -113,7 +113,7 @@ class Supervisor:
     def run(self) -> int:
         """Run until all members have exited. Return the first exit code that is not 0, or 0.
 
-        SIGTERM, SIGINT and SIGHUP are forwarded to every member. A member that exits with an error is restarted. If its
+        SIGTERM, SIGINT and SIGHUP are forwarded to every member. A member that fails unasked is restarted. If its
         settings do not work at its first start, all members exit instead. Later, the cause is something like a broken
         file of secrets, and the other members keep their data.
         """
@@ -132,7 +132,7 @@ class Supervisor:
                 continue
             if code == EXIT_CONFIG and member.id not in restarted:
                 self._pass_on(signal.SIGTERM)
-            elif code and not self._is_stopping:
+            elif code not in (0, EXIT_DATA_LOST) and not self._is_stopping:
                 structlog.get_logger().error("member-exited", member=member.id, code=code, detail="restarting it")
                 restarted.add(member.id)
                 time.sleep(RESTART_PAUSE_S)

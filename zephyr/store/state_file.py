@@ -69,6 +69,7 @@ _SNAPSHOT: Final = 4
 _SLOTS: Final = 5
 _STATES: Final = 6
 _SLOTS_BYTES_MAX: Final = 2 + SLOTS // 8
+_TRUNCATED: Final = "the file is truncated"
 _SNAPSHOT_PREFIX: Final = struct.Struct(">16s?I?")
 
 
@@ -88,6 +89,9 @@ class StateWriter:
         """The file has each of the ascending `slots` in full if it `is_saved`, and in any case what `more` returns."""
         self.entries = 0
         """Number of values and tombstones in the pieces so far."""
+        self._written_bytes = 0
+        self._page_ends = [(0, 0)]
+        """For each page: the size of the file up to its end, and `entries` there."""
         self._departure = departure
         self._store = store
         self._is_saved = is_saved
@@ -106,6 +110,17 @@ class StateWriter:
 
     def pieces(self) -> Iterator[bytes]:
         """Yield the file. Each piece takes a few ms at most, and may be empty."""
+        for piece in self._pieces():
+            self._written_bytes += len(piece)
+            if self.entries > self._page_ends[-1][1]:
+                self._page_ends.append((self._written_bytes, self.entries))
+            yield piece
+
+    def entries_within(self, size_bytes: int) -> int:
+        """Return how many values and tombstones a file has that ends after so many bytes."""
+        return max([entries for end, entries in self._page_ends if end <= size_bytes])
+
+    def _pieces(self) -> Iterator[bytes]:
         header, store = encode(self._departure), self._store
         yield _START + self._block(_HEADER, header, 0)
         self._seed = crc32(header)
@@ -252,7 +267,7 @@ class StateReader:
         self._kind = self._count = self._checksum = self._seed = 0
         self.departure: Departure | None = None
         self._entries = self._size_bytes = self._damaged = self._left_out = 0
-        self._end_problem = "the file is truncated"
+        self._end_problem = _TRUNCATED
         self._other_losses: dict[str, None] = {}
         """Descriptions of the losses that cannot be counted in entries."""
 
@@ -303,7 +318,9 @@ class StateReader:
         self._kind, length, self._count, self._checksum = _PREFIX.unpack_from(prefix)
         is_header = self.departure is None
         is_valid = crc32(prefix[: _PREFIX.size], self._seed) == int.from_bytes(prefix[_PREFIX.size :])
-        if not is_valid or is_header != (self._kind == _HEADER) or (is_header and length > SHARED_BYTES_MAX):
+        if not any(prefix):  # The space that a killed save had reserved.
+            self._end(_TRUNCATED)
+        elif not is_valid or is_header != (self._kind == _HEADER) or (is_header and length > SHARED_BYTES_MAX):
             self._end("the header is damaged" if is_header else "the rest of the file is damaged")
         elif self._kind == _END:
             self._end("")

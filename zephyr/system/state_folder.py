@@ -1,8 +1,8 @@
 """The files of one node in `--state-dir`. Every call blocks, and raises OSError if the disk refuses.
 
     ID@CLUSTER.lock     locked while the node runs, so that a second node of that name gets none of these files
-    ID@CLUSTER.part     the disk space reserved for the state, and the state while it is written
-    ID@CLUSTER.state    the state, from the exit of one process until the next one has loaded and removed it
+    ID@CLUSTER.part     the disk space reserved for the state, and the state until its first piece is written
+    ID@CLUSTER.state    the state, from the save of one process until the next one has loaded and removed it
     ID@CLUSTER.ring     without etcd, the last ring record that the node has used
     ID@CLUSTER.next     the next such record, while it is written
 
@@ -69,12 +69,13 @@ class FolderReader:
 
 
 class FolderWriter:
-    """Writes a state file atomically: to a temporary file, followed by fsync and rename."""
+    """Writes a file under a temporary name, which it keeps until `publish` or `finish`."""
 
     def __init__(self, part: Path, target: Path) -> None:
         self._part, self._target = part, target
         self._descriptor = _create(part)
         self.size_bytes = self.reserved_bytes = 0
+        self.is_published = False
 
     def reserve(self, size_bytes: int) -> bool:
         """Reserve space before the first `write`. Return False if there is enough, but it cannot be reserved."""
@@ -115,17 +116,22 @@ class FolderWriter:
         os.fsync(self._descriptor)
         _uncache(self._descriptor)
 
+    def publish(self, problem: str) -> None:
+        """Put the file in place with what it has so far. `problem` says why that may not be all."""
+        with contextlib.suppress(OSError, AttributeError):
+            os.setxattr(self._descriptor, _PROBLEM, problem.encode(errors="replace"))
+        os.fsync(self._descriptor)
+        if not self.is_published:
+            self._part.replace(self._target)
+            self.is_published = True
+            _sync_names(self._target.parent)
+
     def finish(self, problem: str = "") -> None:
-        """Put the file in place, also after a `problem` in writing. If that is impossible, remove it."""
+        """Publish and close the file, also after a `problem` in writing. If it cannot be put in place, remove it."""
         try:
-            if problem:
-                with contextlib.suppress(OSError, AttributeError):
-                    os.setxattr(self._descriptor, _PROBLEM, problem.encode(errors="replace"))
             if self.reserved_bytes:
                 os.ftruncate(self._descriptor, self.size_bytes)
-            os.fsync(self._descriptor)
-            self._part.replace(self._target)
-            _sync_names(self._target.parent)
+            self.publish(problem)
         finally:
             self.discard()
 
@@ -180,7 +186,7 @@ class StateFolder:
         folder.mkdir(0o700, parents=True, exist_ok=True)
         self._locked = _lock(self._lock)
         self.had_part = os.path.lexists(self._part)
-        """Whether the previous process exited after it had prepared its save, but before it finished."""
+        """Whether the previous process exited after it had prepared its save, but before it saved anything."""
         try:
             probe = _create(self._part)
             self._owner = os.fstat(probe).st_uid  # A network file system may map this process's user to another.

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import resource
 import signal
 import socket
@@ -13,6 +14,7 @@ import pytest
 from tests.support.waiting import until
 from zephyr.chaos.values import incompressible
 from zephyr.config import parse_address
+from zephyr.errors import EXIT_DATA_LOST
 
 START_BYTES, HEAD_BYTES = 10, 17
 UNKNOWN_KIND = 200
@@ -67,6 +69,38 @@ async def test_a_start_that_fails_or_is_interrupted_leaves_the_file(start_cluste
     await cluster.wait_ready()
     assert await cluster.request(node, "GET", "/kv/key") == (200, b"value")
     assert not file.exists()
+
+
+async def filled_alone(start_cluster, folder, count):
+    cluster = await start_cluster(1, "--state-dir", str(folder), "--shutdown-delay", "0s", etcd=False)
+    for number in range(count):
+        await cluster.request(cluster.nodes[0], "PUT", f"/kv/{number}", incompressible(500_000))
+    return cluster, cluster.nodes[0]
+
+
+async def keys_after_restart(cluster, node, count):
+    node.start(*cluster.arguments)
+    await cluster.wait_ready()
+    return sum([(await cluster.request(node, "HEAD", f"/kv/{number}"))[0] == 200 for number in range(count)])
+
+
+async def test_a_save_that_is_killed_keeps_what_it_has_written(start_cluster, tmp_path):
+    cluster, node = await filled_alone(start_cluster, tmp_path / "state", 300)
+    node.signal(signal.SIGTERM)
+    while not list((tmp_path / "state").glob("*.state")):  # A save takes less time than `until` pauses.
+        assert not node.ended
+    node.signal(signal.SIGKILL)
+    assert await exit_code(node) == -signal.SIGKILL
+    assert 0 < await keys_after_restart(cluster, node, 300) < 300
+
+
+async def test_a_node_whose_file_lacks_data_exits_with_an_error_and_says_how_much(start_cluster, tmp_path):
+    cluster, node = await filled_alone(start_cluster, tmp_path / "state", 40)
+    resource.prlimit(node.process.pid, resource.RLIMIT_FSIZE, (6 << 20, 6 << 20))
+    node.signal(signal.SIGTERM)
+    assert await exit_code(node) == EXIT_DATA_LOST
+    [lacking] = re.findall(r"its state file lacks about (\d+) keys: File too large", node.log.read_text())
+    assert 0 < await keys_after_restart(cluster, node, 40) == 40 - int(lacking)
 
 
 async def test_health_warns_before_a_stop_for_which_the_drain_timeout_is_too_short(start_cluster, tmp_path):

@@ -18,7 +18,7 @@ from zephyr.chaos.checks.data_checks import (
 from zephyr.chaos.checks.facts import Facts
 from zephyr.chaos.sim import bulk_client
 from zephyr.chaos.sim.bulk_client import BulkClient
-from zephyr.chaos.sim.faults import SETTINGS
+from zephyr.chaos.sim.faults import STOP_S
 from zephyr.config import SLOTS, Settings
 from zephyr.protocol.model import ReadRequest, WriteRequest
 from zephyr.replication import flush_versions, reads
@@ -199,7 +199,7 @@ def test_the_history_counts_a_node_as_lost_only_if_it_exits_before_its_hand_off_
     if stalled:
         plan.simulation.fault("stall", tuple(stalled), plan.simulation.now_s, plan.simulation.now_s + 1000)
     plan.simulation.leave("n1")
-    plan.simulation.wait(SETTINGS.drain_timeout + 2)
+    plan.simulation.wait(STOP_S + 2)
     assert plan.simulation.nodes["n1"].stopped
     plan.simulation.crash("n1")
     plan.simulation.start("n1")

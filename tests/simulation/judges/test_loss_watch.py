@@ -157,7 +157,7 @@ def test_a_kill_does_not_excuse_two_files_that_confirm_each_other():
 
 @pytest.mark.parametrize(("left_s", "excuse"), [(3.0, None), (1.0, Excuse.LATE_HAND_OFF)], ids=["early", "late"])
 def test_an_unfinished_handoff_excuses_only_the_keys_of_its_node_and_only_at_the_timeout(left_s, excuse):
-    cluster, watch = watched(replicas=1)
+    cluster, watch = watched(replicas=1, drain_timeout=9.0)
     own = keys_of(watch, "n1") if excuse else []
     cluster.cut_etcd("n1")
     exit_without_a_handoff(cluster, "n1", cluster.settings.drain_timeout - left_s)

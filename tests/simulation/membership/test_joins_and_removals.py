@@ -19,6 +19,7 @@ from tests.support.simulation.membership import (
     write_all,
 )
 from zephyr.chaos.sim.cluster_scenarios import SETTINGS
+from zephyr.chaos.sim.faults import STOP_S
 from zephyr.chaos.sim.simulator import Simulation
 from zephyr.etcd.lease import absent_max_s
 from zephyr.etcd.registration import encode_registration
@@ -250,7 +251,7 @@ def test_a_restarted_node_that_gets_no_place_in_the_ring_is_not_ready():
     cluster.start_nodes(*IDS[:3])
     cluster.wait(4)
     cluster.leave("n1")
-    cluster.wait(SETTINGS.drain_timeout)
+    cluster.wait(STOP_S)
     hear_only_each_other(cluster, "n1")
     cluster.start("n1")
     cluster.wait(120)
@@ -323,7 +324,7 @@ def test_a_cluster_restarts_at_once_after_all_its_members_left(cluster):
         cluster.leave(node_id)
     cluster.wait(SETTINGS.shutdown_delay - 1)
     assert cluster.ask("n3", ReadRequest(b"key"), wait_s=3).failure is None, "the last members serve until they end"
-    cluster.wait(SETTINGS.drain_timeout)
+    cluster.wait(STOP_S)
     assert all(cluster.nodes[node_id].stopped == "left the cluster" for node_id in IDS)
     cluster.start("m1")
     cluster.wait(3)

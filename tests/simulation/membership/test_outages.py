@@ -25,6 +25,7 @@ from tests.support.simulation.membership import (
 from tests.support.simulation.restarts import evict_silent
 from zephyr.api.commands import CUT_OFF_S
 from zephyr.chaos.sim.cluster_scenarios import SETTINGS
+from zephyr.chaos.sim.faults import STOP_S
 from zephyr.protocol.model import Failure, ReadRequest, WriteRequest
 
 # --- etcd lost something ------------------------------------------------------------------------------
@@ -207,7 +208,7 @@ def test_a_rolling_restart_without_etcd_and_seeds_loses_nothing(is_orderly):
     for node_id in IDS:
         if is_orderly:
             cluster.leave(node_id)
-            cluster.wait(SETTINGS.drain_timeout)
+            cluster.wait(STOP_S)
             assert cluster.nodes[node_id].stopped == "left the cluster"
         cluster.crash(node_id)
         cluster.wait(1)

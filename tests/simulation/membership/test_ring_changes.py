@@ -18,6 +18,7 @@ from tests.support.simulation.membership import (
     write_all,
 )
 from zephyr.chaos.sim.cluster_scenarios import SETTINGS
+from zephyr.chaos.sim.faults import STOP_S
 from zephyr.chaos.sim.simulator import Simulation
 from zephyr.protocol.events import TimerFired
 from zephyr.protocol.model import FlushRequest, Outcome, ReadRequest, UpdateRequest, WriteRequest
@@ -74,7 +75,7 @@ def test_five_of_ten_nodes_that_stop_at_once_hand_over_what_they_hold(seed):
     write_all(cluster, b"value", keys)
     for node_id in ids[5:]:
         cluster.leave(node_id)
-    assert serve_while(cluster, IDS, SETTINGS.drain_timeout, keys) == []
+    assert serve_while(cluster, IDS, STOP_S, keys) == []
     assert all(cluster.nodes[node_id].stopped == "left the cluster" for node_id in ids[5:])
     assert rings(cluster)["n1"] == IDS
     assert read_all(cluster, "n2", keys) == []
@@ -305,7 +306,7 @@ def test_one_copy_of_each_key_is_enough_for_joins_and_leaves_to_lose_nothing():
     assert serve_while(cluster, IDS[:2], 5, keys) == []
     for node_id in IDS[:2]:
         cluster.leave(node_id)
-    assert serve_while(cluster, IDS[2:], SETTINGS.drain_timeout, keys) == []
+    assert serve_while(cluster, IDS[2:], STOP_S, keys) == []
     assert rings(cluster)["n3"] == IDS[2:]
     assert read_all(cluster, "n3", keys) == []
 
@@ -318,7 +319,7 @@ def test_two_members_that_end_before_their_data_is_copied_stop_no_request(cluste
     hold_copying(cluster, "n1", "n2", "n3")
     for node_id in ("n4", "n5"):
         cluster.leave(node_id)
-    cluster.wait(3 if is_killed else SETTINGS.drain_timeout + 1)
+    cluster.wait(3 if is_killed else STOP_S + 1)
     if is_killed:
         cluster.crash("n4")
         cluster.crash("n5")

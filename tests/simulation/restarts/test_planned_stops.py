@@ -20,7 +20,7 @@ from tests.support.simulation.restarts import (
     write_without,
 )
 from zephyr.chaos.sim.admin import debug_cluster
-from zephyr.node import shutdown
+from zephyr.node import shutdown, stop_times
 from zephyr.protocol.events import Departure, DrainRequested, EvictionRequested, StopRequested
 from zephyr.protocol.model import Failure, FlushRequest, ReadRequest, ScanCursor, ScanRequest
 from zephyr.ring.slots import key_slot
@@ -481,7 +481,7 @@ def test_a_member_that_is_being_drained_takes_the_data_of_those_that_stop():
 
 @pytest.mark.nightly
 def test_a_node_does_not_wait_for_a_ring_change_in_the_time_that_it_needs_to_save(monkeypatch):
-    monkeypatch.setattr(shutdown, "SAVED_BYTES_PER_S", 1)
+    monkeypatch.setattr(stop_times, "SAVED_BYTES_PER_S", 1)
     cluster = stopping_cluster(4, drain_timeout=55.0)
     cluster.copy_s = 30.0
     death(cluster)

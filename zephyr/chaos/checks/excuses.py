@@ -23,7 +23,7 @@ from functools import cache
 from typing import Final, Literal, NamedTuple, TypeAlias
 
 EXIT_RESERVE_S: Final = 2.0
-"""A drain timeout has run out when less than this is left of it, because the node must still exit."""
+"""The time for a stop has run out when less than this is left of it, because the node must still exit."""
 
 LIMITS: Final = "docs/limits.md"
 EXCEPTIONS: Final = "docs/internals/exceptions.md"
@@ -195,6 +195,6 @@ def facts_of_unseen_copies(lost: int, owners: int) -> set[Fact]:
     return {"owner lost", "older copy left", *facts_of_copies(owners // 2 + 1 - lost, owners)}
 
 
-def has_timed_out(waited_s: float, drain_timeout_s: float) -> bool:
-    """Return whether a node's drain timeout has run out, so long after its signal."""
-    return waited_s > drain_timeout_s - EXIT_RESERVE_S
+def has_timed_out(left_s: float) -> bool:
+    """Return whether a stop has run out of time, or has stalled, so long before the node must have exited."""
+    return left_s < EXIT_RESERVE_S

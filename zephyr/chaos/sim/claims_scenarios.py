@@ -97,8 +97,6 @@ SLOW_COPY_SHARE = 0.3
 """Share of runs in which new owners need seconds to copy their slots."""
 COPY_MAX_S = 0.5
 """Longest time for one page of slots in these runs. An owner with few keys needs eight pages."""
-HAND_OVER_PAGES = 16
-"""The further pages if a second leave shrinks the ring. `--drain-timeout` allows for them, as with much data."""
 
 
 def node_count(seed: int) -> int:
@@ -129,7 +127,7 @@ class ClaimsRun(RandomFaults):
         count = nodes or node_count(seed)
         ids = [f"n{number}" for number in range(1, count + 1)]
         copy_s = copy_s_of(seed)
-        settings = replace(settings_of(seed), drain_timeout=SETTINGS.drain_timeout + HAND_OVER_PAGES * copy_s)
+        settings = settings_of(seed)
         run = Run(
             scenario="claims",
             nodes=tuple(ids),

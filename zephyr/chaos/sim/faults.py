@@ -12,6 +12,8 @@ from zephyr.protocol.model import NodeId
 
 SETTINGS = replace(Settings(id="unnamed"), virtual_nodes=16)
 """Few virtual nodes, because these runs do not test the balance of the ring, and build its table thousands of times."""
+STOP_S = 9.0
+"""Time in which a node stops, unless a fault holds up its handoff."""
 HEAL_MAX_S = SETTINGS.evict_after + 5.0
 """Longest time from the last fault to equal rings."""
 PAUSES_S = (0.5, 3.0, 8.0, 15.0)
@@ -68,7 +70,7 @@ class FaultyCluster:
                 self.simulation.crash(node_id)
                 self.simulation.start(node_id)
 
-        self.simulation.at(self.simulation.now_s + SETTINGS.drain_timeout, start_again)
+        self.simulation.at(self.simulation.now_s + STOP_S, start_again)
 
     def _toggle_writes(self) -> None:
         """Make etcd refuse writes, as without space, or accept them again."""

@@ -141,7 +141,7 @@ class RecordedSimulation(Simulation):
             self._down[node_id] = "restart", at_s
         else:
             assert self._was_forced(node_id, at_s), f"{node_id} has exited without saving or handing off"
-            is_lost = not self.settings.state_dir or has_timed_out(self.now_s - at_s, self.settings.drain_timeout)
+            is_lost = not self.settings.state_dir or has_timed_out(self.stop_left_s(simulated))
             self._down[node_id] = ("kill", min(simulated.left_s, self.now_s)) if is_lost else ("leave", at_s)
 
     def _was_forced(self, node_id: NodeId, since_s: float) -> bool:

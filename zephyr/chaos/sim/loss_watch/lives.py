@@ -210,5 +210,4 @@ class Life:
 
     @property
     def _has_timed_out(self) -> bool:
-        simulation = self._simulation
-        return has_timed_out(simulation.now_s - self.process.signalled_s, simulation.settings.drain_timeout)
+        return has_timed_out(self._simulation.stop_left_s(self.process))
