@@ -250,6 +250,19 @@ tests:
         eval_time: 20m
         exp_samples: [{labels: '{alertname="ZephyrLoopLags",instance="bad"}', value: 1}]
 
+  - name: ZephyrKeptDatabasesLarge
+    interval: 1m
+    input_series:
+      - *answers
+      - {series: 'zephyr_store_kept_bytes{instance="bad"}', values: 55x60}
+      - {series: 'zephyr_store_kept_bytes{instance="good"}', values: 45x60}
+      - {series: 'zephyr_store_bytes_max{instance="bad"}', values: 100x60}
+      - {series: 'zephyr_store_bytes_max{instance="good"}', values: 100x60}
+    promql_expr_test:
+      - expr: *alerts
+        eval_time: 10m
+        exp_samples: [{labels: '{alertname="ZephyrKeptDatabasesLarge",instance="bad"}', value: 1}]
+
   - name: ZephyrMemoryLimitNear
     interval: 1m
     input_series:

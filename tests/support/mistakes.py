@@ -128,6 +128,7 @@ MISTAKES = [
     Mistake("write_quorum", "1", "notice"),
     Mistake("value_max", "8MiB", "notice"),
     Mistake("collection_max", "1MiB", "notice"),
+    Mistake("keep_databases", "2", "notice"),
     Mistake("tombstone_grace", "1d", "notice"),
     Mistake("lease_ttl", "30s", "notice"),
     Mistake("evict_after", "1m", "notice"),

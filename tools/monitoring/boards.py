@@ -161,6 +161,8 @@ CACHE = Board(
               {"{{instance}}": "zephyr_hot_key_ratio"}),
         Panel("How full the memory is", "Share of the limit. A full cache evicts, and still works.", "percentunit",
               {"{{instance}}": "zephyr_store_bytes / zephyr_store_bytes_max"}),
+        Panel("Share of the kept databases", "They are evicted last while they take at most 75%.", "percentunit",
+              {"{{instance}}": "zephyr_store_kept_bytes / zephyr_store_bytes_max"}),
     ),
 )  # fmt: skip
 

@@ -35,6 +35,7 @@ _FORMS = {
     "seeds": "list of seeds, or `none`",
     "hosts": "`NAME,*.NAME,...` or `*`",
     "names": "`NAME,...`",
+    "databases": "`NUMBER,...` or `none`",
     "duration": "duration",
     "bytes": "size",
     "count": "whole number",

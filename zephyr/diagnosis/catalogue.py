@@ -244,6 +244,10 @@ KINDS = {
         "warning", "The cache has too little memory: entries are evicted before they are read",
         "Many reads miss.", _MORE_MEMORY, "ZephyrMemoryFarTooSmall",
         traits=Trait.NOTICED, note="evicts early"),
+    "kept-databases-large": Kind(
+        "warning", "The kept databases take over half of the memory of {nodes}",
+        "Other entries are evicted sooner. Beyond three quarters of the memory, kept entries are evicted too.",
+        _MORE_MEMORY, "ZephyrKeptDatabasesLarge"),
     "memory-short": Kind(
         "warning", "{nodes} [is/are] near the memory limit of the container or machine",
         "Entries are evicted early, and the process may be killed.",

@@ -26,6 +26,7 @@ SHARED = {
     "write_quorum": _BY_NODE,
     "value_max": "Some nodes refuse values that others accept.",
     "collection_max": "Some nodes refuse collections that others accept.",
+    "keep_databases": "Some nodes evict entries that the others keep.",
     "tombstone_grace": "Some nodes forget deletions sooner than the others expect.",
     "etcd": "A node that differs from the ring's members gets no place in the ring.",
     "lease_ttl": _TIMING,

@@ -4,12 +4,10 @@ from typing import Annotated, Final, TypeAlias
 
 from msgspec import Meta, Struct
 
-from zephyr.config import KEY_BYTES_MAX
+from zephyr.config import DATABASES, KEY_BYTES_MAX
 
 ORDINARY_DATABASES: Final = 16
-"""As in Redis. HTTP uses database 0 by default."""
-DATABASES: Final = 2 * ORDINARY_DATABASES
-"""The further ones are the atomic databases (`zephyr.protocol.keys`)."""
+"""As in Redis. HTTP uses database 0 by default. The further ones are atomic (`zephyr.protocol.keys`)."""
 
 
 KeyName: TypeAlias = Annotated[bytes, Meta(min_length=1, max_length=KEY_BYTES_MAX)]

@@ -45,7 +45,7 @@ class GroupCommand:
 
 def _exists(group: GroupDraft, name: bytes) -> bool:
     group.focus(name)
-    return group.exists
+    return group.is_taken()
 
 
 def _copy_value(group: GroupDraft, old: bytes, new: bytes) -> None:

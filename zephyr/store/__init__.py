@@ -6,7 +6,7 @@ Start with `store`, which decides whether to accept a record, and `record`, whic
     index           values, tree, ranges, digest
     absent keys     tombstones, ghosts, forgotten, flush_marks, expiries, removals, removal_causes
     memory limit    memory, surplus, defragmentation
-    eviction order  eviction, slru, protected, queues, uses
+    eviction order  protection, eviction, slru, protected, queues, uses
     bulk transfer   pages, state_file, state_size
     observation     journal, hotkeys
     collections     large

@@ -10,6 +10,8 @@ from zephyr.store.large.head import empty_delta
 from zephyr.store.record import (
     FLAG_COMPRESSED,
     FLAG_LARGE,
+    FLAG_LOCK,
+    LOCK_BYTES_MAX,
     ValueType,
     compressed_extension,
     pack_record,
@@ -18,6 +20,7 @@ from zephyr.store.record import (
     record_type,
     split_compressed,
     unpack_stored,
+    with_lock_extension,
 )
 
 
@@ -56,6 +59,18 @@ class UnpackedEntry(Plain):
     def is_compressed(self) -> bool:
         """Whether this is a string that only `expanded` can read."""
         return len(self.extensions) > 0 and self.extensions[0] & FLAG_COMPRESSED != 0
+
+    @property
+    def is_lock(self) -> bool:
+        """Whether the value was created only if absent."""
+        return len(self.extensions) > 0 and self.extensions[0] & FLAG_LOCK != 0
+
+    def as_lock(self) -> UnpackedEntry:
+        """Return the entry as a lock, unless it is too large for one."""
+        if self.is_head or self.value_bytes() > LOCK_BYTES_MAX:
+            return self
+        extensions = with_lock_extension(self.extensions)
+        return UnpackedEntry(self.value, self.content_type, self.expires_unix_ms, self.value_type, extensions)
 
     def value_bytes(self) -> int:
         """Return the length of the value as it was written."""

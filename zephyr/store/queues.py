@@ -104,7 +104,13 @@ class TimedQueue:
 
     def remove(self, key: Key, at_ms: int) -> bool:
         """Remove a key if it is found at this time or soon after it, and return whether it was."""
-        found = self._find(key, at_ms, at_ms + AHEAD_MAX_MS)
+        return self._remove(self._find(key, at_ms, at_ms + AHEAD_MAX_MS))
+
+    def remove_exactly(self, key: Key, at_ms: int) -> bool:
+        """Remove a key if it is listed at this very time, however many others are. Return whether it was."""
+        return self._remove(self._find(key, at_ms, at_ms, len(self.keys)))
+
+    def _remove(self, found: tuple[int, int] | None) -> bool:
         if found is None:
             return False
         number, position = found
@@ -114,11 +120,13 @@ class TimedQueue:
             del self.keys[number], self.stamps[number]
         return True
 
-    def _find(self, key: Key, first_ms: int, last_ms: int) -> tuple[int, int] | None:
-        """Return the segment and the position of a key between two times. At most two segments are searched."""
+    def _find(self, key: Key, first_ms: int, last_ms: int, segments_max: int = 2) -> tuple[int, int] | None:
+        """Return the segment and the position of a key between two times."""
         first, last = first_ms << _SIZE_BITS, last_ms << _SIZE_BITS | _SIZE_MASK
         begin = max(0, bisect_left(self.stamps, first, key=_first) - 1)
-        for number in range(begin, min(begin + 2, len(self.keys))):
+        for number in range(begin, min(begin + segments_max, len(self.keys))):
+            if self.stamps[number][0] > last:
+                break
             start = bisect_left(self.stamps[number], first)
             keys = self.keys[number][start : bisect_right(self.stamps[number], last)]
             if key in keys:

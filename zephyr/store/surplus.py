@@ -9,7 +9,7 @@ small shortage leaves each key two copies. The remaining copies follow, the cold
 or more owners before it.
 
 An entry is checked again only at the front of its queue. It leaves the list if it was written since, because the other
-owner was seen with an older version. It also leaves if it is still being used.
+owner was seen with an older version. It also leaves if it is still being used, or is protected.
 """
 
 from collections.abc import Iterator
@@ -104,7 +104,9 @@ class SurplusCopies:
                 return True
             key, listed_ms = queue.keys[0][0], queue.front_ms()
             written_ms, used_ms = self._values.recency(key)
-            if queue is self._used.seconds or queue is self._used.thirds:
+            if self._values.is_protected(key):
+                pass
+            elif queue is self._used.seconds or queue is self._used.thirds:
                 if written_ms and max(written_ms, used_ms) <= listed_ms:
                     return True
             elif written_ms == listed_ms:

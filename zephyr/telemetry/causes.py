@@ -13,6 +13,7 @@ from zephyr.documents.notices import notice
 SKEW_S = 0.1
 LAG_S = 0.25
 MEMORY_SHARE = 0.95
+KEPT_SHARE = 0.5
 BOUND_SHARE = 0.9
 CERTIFICATE_DAYS = 14
 
@@ -27,8 +28,7 @@ def causes(values: Mapping[str, Any], unix_s: float) -> Iterator[str]:
         yield notice("wrong-clock", f"its clock is {abs(skew_s) * 1000:.0f} ms from its peers'")
     if values.get("zephyr_event_loop_lag_seconds", 0) > LAG_S:
         yield notice("busy", f"its event loop was over {LAG_S * 1000:.0f} ms late in the last seconds")
-    if _share(values, "process_resident_memory_bytes", "zephyr_memory_limit_bytes") > MEMORY_SHARE:
-        yield notice("memory-short", f"it uses over {MEMORY_SHARE:.0%} of the memory of its container or machine")
+    yield from _of_memory(values)
     if _share(values, "process_open_fds", "process_max_fds") > BOUND_SHARE:
         text = f"it uses over {BOUND_SHARE:.0%} of its {values['process_max_fds']:.0f} file descriptors"
         yield notice("limit-near", text)
@@ -39,6 +39,14 @@ def causes(values: Mapping[str, Any], unix_s: float) -> Iterator[str]:
         if expires_s - unix_s < CERTIFICATE_DAYS * 86400:
             text = f"the certificate of --{setting} is valid only until {datetime.fromtimestamp(expires_s, UTC):%F}"
             yield notice("certificate-expires", text)
+
+
+def _of_memory(values: Mapping[str, Any]) -> Iterator[str]:
+    if _share(values, "process_resident_memory_bytes", "zephyr_memory_limit_bytes") > MEMORY_SHARE:
+        yield notice("memory-short", f"it uses over {MEMORY_SHARE:.0%} of the memory of its container or machine")
+    if _share(values, "zephyr_store_kept_bytes", "zephyr_store_bytes_max") > KEPT_SHARE:
+        text = f"the databases in --keep-databases take over {KEPT_SHARE:.0%} of its memory for data"
+        yield notice("kept-databases-large", text)
 
 
 def _share(values: Mapping[str, Any], used: str, limit: str) -> float:

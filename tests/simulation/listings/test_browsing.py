@@ -101,7 +101,9 @@ async def test_browsing_uses_repairs_and_prolongs_nothing_at_any_owner(cluster, 
     put(cluster, owners_of(cluster, KEY)[0], KEY, b"at one owner only")
     touched = []
     for node_id in IDS:
-        monkeypatch.setattr(cluster.node(node_id).store.values.policy, "touch", touched.append, raising=False)
+        monkeypatch.setattr(
+            cluster.node(node_id).store.values.protection.ordinary, "touch", touched.append, raising=False
+        )
     before = traces(cluster)
     for node_id in ("n1", "n4"):
         browsing = Browsing(cluster, node_id)

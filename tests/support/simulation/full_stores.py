@@ -16,8 +16,8 @@ ROOM = 170
 class FillingClient:
     """Writes and reads large values, in a cluster that it starts. It calls `meanwhile` during each ring change."""
 
-    def __init__(self, ids=IDS, **changes):
-        self.cluster = empty_cluster(memory=1 << 20, virtual_nodes=128, shutdown_delay=0.1, **changes)
+    def __init__(self, ids=IDS, memory=1 << 20, **changes):
+        self.cluster = empty_cluster(memory=memory, virtual_nodes=128, shutdown_delay=0.1, **changes)
         self._numbers = itertools.count()
         self.meanwhile = lambda: None
         self.cluster.start_nodes(*ids)

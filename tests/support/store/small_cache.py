@@ -18,11 +18,12 @@ ROOM = 250
 class Cache:
     """A store, and a clock that advances with each operation."""
 
-    def __init__(self, policy="slru", memory=MEMORY):
+    def __init__(self, policy="slru", memory=MEMORY, kept_databases=()):
         ledger = MemoryLedger(Settings())
         self.store = Store(
             memory_bytes_max=memory, tombstone_bytes_max=memory // 16, tombstone_grace_ms=60_000, ghosts_max=300,
             eviction=policy, slot_of=key_slot, ledger=ledger, scheduler=Scheduler(ledger),
+            kept_databases=kept_databases,
         )  # fmt: skip
         self.clock, self.now_ms, self._numbers = HybridLogicalClock("n1"), 1_700_000_000_000, itertools.count()
 

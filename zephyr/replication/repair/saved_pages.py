@@ -112,7 +112,7 @@ class SavedPages:
         """Choose more entries to leave out, and return whether there were any."""
         pages = [page for page in self.due if page.packed != _EMPTY_PAGE]
         sample = pages[:: len(pages) // SAMPLED_PAGES_MAX + 1]
-        self._cutoff = cutoff = self._cutoff or Cutoff()
+        self._cutoff = cutoff = self._cutoff or Cutoff(self._store.values.protection)
         if cutoff.rise([part for page in sample for part in page.parts()]):
             self._unthinned = pages
         return len(self._unthinned) > 0

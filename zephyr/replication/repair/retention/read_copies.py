@@ -1,7 +1,7 @@
 """The admission policy for the copies that reads bring, by read repair or after a use report.
 
 Another owner has such a key, so the copy is an extra one: it takes free memory, or that of surplus copies. A full node
-that knows of none starts a surplus scan.
+that knows of none starts a surplus scan. A copy that will be protected gets memory like a write.
 
 One read displaces no copy of a key in use, or a crawler would displace the working set. A key that is refused again and
 again is in steady use itself, and then competes by recency.
@@ -67,6 +67,8 @@ class ReadCopies:
         store = self._store
         if store.is_too_large(key, record):
             return False
+        if store.memory.would_protect(key, record):
+            return True
         store.uses.set_clock(self._clock.now_unix_ms(now.unix_ms))
         if self.awaits_scan:  # The store's list is in doubt.
             has_room = store.memory.fits_freely(key, record)

@@ -63,7 +63,8 @@ class SurplusScan:
         if self._cursor < SLOTS:
             self._scan()
             return []
-        self._is_merged = self._transfers.store.values.policy.merge_copies()
+        protection = self._transfers.store.values.protection
+        self._is_merged = protection.ordinary.merge_copies() and protection.kept.merge_copies()
         effects: list[Effect] = []
         for node_id, listing in list(self._listings.items()):
             if not listing.slots or node_id not in living or listing.caller.has_failed(now):
