@@ -164,7 +164,8 @@ class Life:
         record = self.process.node.record
         if self.was_killed:
             return LOST
-        if self.process.has_handed_off or self.stop or (record is not None and record.is_handing_over(self._id)):
+        has_handed_off = self.process.has_handed_off and record is not None and bool(record.places)
+        if has_handed_off or self.stop or (record is not None and record.is_handing_over(self._id)):
             return None
         if self._has_timed_out:
             is_handing_off = record is not None and record.place(self._id) is None
