@@ -5,6 +5,8 @@ has reported the end of its copying. Which values such a member keeps of a slot 
 a full cache leaves out or evicts do not count. A member that is only silent remains, because it may well be serving.
 """
 
+from collections.abc import Iterator
+
 from zephyr.membership.reconciler import Reconciler
 from zephyr.protocol.keys import DATABASES
 from zephyr.protocol.model import ClusterView, NodeId
@@ -25,19 +27,17 @@ def remaining_members(reconciler: Reconciler, record: RingRecord, view: ClusterV
     }
 
 
-def keys_left_behind(
+def slots_left_behind(
     reconciler: Reconciler, record: RingRecord, remaining: set[NodeId], store: Store, *, read: Ring, new: Ring
-) -> int:
-    """Return the number of values in the slots that no remaining member has. Some may have been copied already.
+) -> Iterator[int]:
+    """Yield the number of values in each slot that no remaining member has. Some may have been copied already.
 
     `read` is the ring that reads use, and `new` the one that the record changes to.
     """
     own, progress = reconciler.settings.id, reconciler.progress
     holding = remaining.intersection(record.holder_ids)
     copied = {it for it in remaining if progress.has_copied(it) and progress.report(it).ring_version == record.version}
-    count = 0
     for slot in store.occupied_slots():
         owners = read.owners(slot)
         if own in owners and holding.isdisjoint(owners) and copied.isdisjoint(new.owners(slot)):
-            count += sum([store.count(slot, database) for database in range(DATABASES)])
-    return count
+            yield sum([store.count(slot, database) for database in range(DATABASES)])

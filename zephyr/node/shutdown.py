@@ -5,6 +5,7 @@ tables of `zephyr.membership.stop_policy`, and executes the decisions. Before a 
 its pending pub/sub messages (`zephyr.pubsub.shutdown`). It exits with an error if it leaves data behind.
 """
 
+from collections.abc import Iterator
 from functools import partial
 from math import inf
 from typing import Final
@@ -28,7 +29,7 @@ from zephyr.membership.stopping import (
 )
 from zephyr.membership.turns import patience_for
 from zephyr.node.control import ControlPlane
-from zephyr.node.left_behind import keys_left_behind, remaining_members
+from zephyr.node.left_behind import remaining_members, slots_left_behind
 from zephyr.node.ring_installer import RingInstaller
 from zephyr.node.stop_times import StopTimes
 from zephyr.node.timeline import note
@@ -369,6 +370,7 @@ class Shutdown:
         """Return whether other members are copying this node's data, or will do so soon.
 
         Drained nodes count, because a drain is suspended when no other member serves. They join after the current step.
+        A handoff cannot begin without etcd, but a node that would otherwise lose keys waits for it.
         """
         record, etcd, own = self._reconciler.record, self._control.etcd, self._settings.id
         if record is None or record.full_stop is not None:
@@ -377,8 +379,10 @@ class Shutdown:
         rows = [row for row in self._rings.view.members if row.in_ring or row.member.id in drained]
         others = [row for row in rows if row.member.id != own and row.gossip == "alive"]
         stay = any(row.member.state != "leaving" and not row.is_restarting for row in others)
-        is_possible = etcd is None or etcd.reachable
-        return stay and record.owner_place(own) is not None and (is_possible or record.place(own) is None)
+        if not stay or record.owner_place(own) is None:
+            return False
+        is_possible = etcd is None or etcd.reachable or record.place(own) is None
+        return is_possible or (not self._can_save() and any(self._left_behind()))
 
     # --- decisions --------------------------------------------------------------------------------------
 
@@ -418,18 +422,24 @@ class Shutdown:
 
     def _known_loss(self) -> str:
         """Return what this node leaves behind if it exits now. Without a state folder, the last nodes owe nothing."""
-        reconciler, rings, items = self._reconciler, self._rings, self._store.items
-        record = rings.record
+        record, items = self._rings.record, self._store.items
         if self._loss is not None or record is None or not items:
             return self._loss or ""
-        remaining = set[NodeId]() if record.full_stop is not None else remaining_members(reconciler, record, rings.view)
         should_save = self._can_save() or bool(self._control.swim.member.extension("cannot_save"))
-        if self._is_saving or (should_save and not remaining and not no_place(record, self._settings.id)):
+        is_last = not self._remaining(record) and not no_place(record, self._settings.id)
+        if self._is_saving or (should_save and is_last):
             return f"up to {items} keys were not saved"
-        if not remaining:
-            return ""
-        count = keys_left_behind(reconciler, record, remaining, self._store, read=rings.read_ring, new=rings.ring)
+        count = sum(self._left_behind())
         return f"the remaining members lack up to {count} keys that it could not hand off" if count else ""
+
+    def _remaining(self, record: RingRecord) -> set[NodeId]:
+        return set() if record.full_stop is not None else remaining_members(self._reconciler, record, self._rings.view)
+
+    def _left_behind(self) -> Iterator[int]:
+        rings, record = self._rings, self._rings.record
+        if record is None or not (remaining := self._remaining(record)):
+            return iter(())
+        return slots_left_behind(self._reconciler, record, remaining, self._store, read=rings.read_ring, new=rings.ring)
 
     def _announce(self, state: MemberState, now: Instant) -> list[Effect]:
         swim = self._control.swim

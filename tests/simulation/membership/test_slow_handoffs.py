@@ -65,6 +65,15 @@ def test_a_handoff_that_stalls_ends_and_says_how_many_keys_it_leaves_behind():
     assert lost_keys(cluster, ["n1"]) == held
 
 
+def test_a_node_with_the_only_copies_waits_for_etcd_to_hand_them_off():
+    cluster = filled(2, replicas=1)
+    cluster.switch_etcd(is_up=False)
+    cluster.wait(5)
+    cluster.at(cluster.now_s + 10, lambda: cluster.switch_etcd(is_up=True))
+    assert [code for code, _ in stop(cluster, "n2")[0]] == [0]
+    assert lost_keys(cluster, ["n1"]) == 0
+
+
 def test_an_unfinished_handoff_is_no_error_if_other_owners_of_each_slot_remain():
     cluster = filled(4, drain_timeout=3.0)
     cluster.copy_s = 1000.0
