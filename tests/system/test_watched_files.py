@@ -32,8 +32,8 @@ def swap(path, text):
 
 
 @asynccontextmanager
-async def watching(path):
-    files, changes = WatchedFiles("--number", [str(path)], int), asyncio.Queue()
+async def watching(path, parse_valid=None):
+    files, changes = WatchedFiles("--number", [str(path)], int, parse_valid), asyncio.Queue()
     task = asyncio.create_task(files.watch(changes.put_nowait))
     try:
         async with asyncio.timeout(WAIT_MAX_S):
@@ -69,3 +69,24 @@ async def test_a_file_that_is_still_growing_is_not_taken(path, monkeypatch):
         reads = iter([b"2", b"23"])
         monkeypatch.setattr(files, "_read", lambda: [next(reads, b"234")])
         assert await changes.get() == 234
+
+
+async def test_the_valid_part_of_a_file_counts_once_the_file_has_stopped_changing(path, monkeypatch):
+    now_s = [0.0]
+    monkeypatch.setattr(watched_files, "monotonic_s", lambda: now_s[0])
+
+    async def write(text, wait_s):
+        swap(path, text)
+        while text not in files.problem:  # noqa: ASYNC110  # nothing announces it
+            await asyncio.sleep(0.002)
+        now_s[0] += wait_s
+        await asyncio.sleep(0.02)
+
+    async with watching(path, lambda text: int(text[:1])) as (files, changes):
+        await write("2x", 2.9)
+        await write("3x", 2.9)
+        assert (files.value, files.is_used_in_part) == (1, False)
+        now_s[0] += 0.2
+        assert (await changes.get(), files.is_used_in_part) == (3, True)
+        swap(path, "4")
+        assert (await changes.get(), files.is_used_in_part, files.problem) == (4, False, "")

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING
 
 from zephyr.config import LOOPBACK, Settings, format_address, is_unspecified, parse_address
 from zephyr.errors import ConfigError
-from zephyr.protocol.tokens import parse_tokens
+from zephyr.protocol.tokens import valid_tokens
 from zephyr.text.readers import FILE_BYTES_MAX
 
 if TYPE_CHECKING:
@@ -38,7 +38,7 @@ def weakest_secret(path: str) -> str:
         return ""
     try:
         with Path(path).open("rb") as file:
-            lines = parse_tokens(file.read(FILE_BYTES_MAX + 1))
+            lines = valid_tokens(file.read(FILE_BYTES_MAX + 1))
     except (OSError, ConfigError) as error:
         raise ValueError(f"cannot take a token from {path}: {getattr(error, 'strerror', error)}; see --token") from None
     return min(lines, key=lambda line: line.role).secret if lines else ""

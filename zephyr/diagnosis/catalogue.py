@@ -258,6 +258,10 @@ KINDS = {
         "Find what uses it before you raise it: `zephyr top --show slow` lists slow and large requests by client.",
         "ZephyrBoundNear",
         traits=Trait.TELLS_WHAT_FAILS),
+    "token-file-invalid": Kind(
+        "warning", "The token [file/files] of {nodes} [is/are] invalid",
+        "Tokens without a valid line are refused, and a restart would fail.",
+        "Correct the line that the evidence names, in the file of --tokens on {nodes}."),
     "certificate-expires": Kind(
         "warning", "A certificate of {nodes} expires soon",
         "Connections fail once it has expired.", "Replace its file.", "ZephyrCertificateExpires"),

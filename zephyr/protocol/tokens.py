@@ -63,29 +63,48 @@ def parse_role(text: str) -> Role:
 def parse_tokens(content: bytes) -> list[TokenLine]:
     """Read the file. A name may repeat, so that a client can have two secrets during a rotation.
 
-    Raises ConfigError. A blank file is an error, because it is usually being written. One with only comments is valid,
-    so that the last token can be revoked.
+    Raises ConfigError. A blank file is an error, because it is usually being written. One with only comments is valid.
     """
+    tokens, problem = _read(content)
+    if problem:
+        raise ConfigError(problem)
+    return tokens
+
+
+def valid_tokens(content: bytes) -> list[TokenLine]:
+    """Return the tokens of the valid lines. Raises ConfigError if the file is not text."""
+    tokens, _ = _read(content)
+    if not tokens:
+        _decoded(content, errors="strict")  # Any bytes can be decoded with replacements, and have no valid line then.
+    return tokens
+
+
+def _decoded(content: bytes, errors: str) -> str:
     try:
-        text = decode_text(content, errors="replace").replace("\ufeff", "")  # Joined files have a byte order mark each.
+        return decode_text(content, errors=errors).replace("\ufeff", "")  # Joined files have a byte order mark each.
     except ValueError as error:
         raise ConfigError(str(error)) from None
-    if not text.strip():
-        raise ConfigError("it is empty; add a line with `zephyr token new`")
+
+
+def _read(content: bytes) -> tuple[list[TokenLine], str]:
+    """Return the tokens of the valid lines, and the first mistake. A secret on two lines gets the lower role."""
+    text = _decoded(content, errors="replace")
     found: dict[str, TokenLine] = {}
+    problem = "" if text.strip() else "it is empty; add a line with `zephyr token new`"
     for number, line in enumerate(text.split("\n"), start=1):
         try:
             token = _parse_line(line, number)
         except ValueError as error:
-            raise ConfigError(f"line {number}: {error}") from None
+            token, problem = None, problem or f"line {number}: {error}"
         if token is None:
             continue
+        if len(found) >= TOKENS_MAX and token.secret not in found:
+            return [*found.values()], problem or f"line {number}: more than {TOKENS_MAX} tokens"
         first = found.setdefault(token.secret, token)
         if first != token:
-            raise ConfigError(f"line {number}: the secret is the same as on line {first.number}")
-        if len(found) > TOKENS_MAX:
-            raise ConfigError(f"line {number}: more than {TOKENS_MAX} tokens")
-    return [*found.values()]
+            problem = problem or f"line {number}: the secret is the same as on line {first.number}"
+            found[token.secret] = token if token.role < first.role else first
+    return [*found.values()], problem
 
 
 def _parse_line(line: str, number: int) -> TokenLine | None:
