@@ -1,13 +1,10 @@
-"""Lua's `pcall` catches what Redis 7.0 would refuse too, and nothing else. Each refusal is reported."""
+"""Lua's `pcall` catches what Redis 7.0 would refuse too, and nothing else."""
 
 import pytest
 
 from tests.support.resp.one_key import KEY, OneKey
-from zephyr.redis.draft import Draft
-from zephyr.redis.lua.scripts import Scripts
 from zephyr.redis.missing import IN_SCRIPTS_OF_REDIS
 from zephyr.redis.replies import ACROSS_KEYS, TOO_LARGE, UNSUPPORTED, Error
-from zephyr.resources.slices import at_once
 
 VALUE_MAX = 1000
 REFUSED = {
@@ -69,6 +66,16 @@ def test_what_only_we_refuse_ends_the_script(text, reason):
     assert (type(reply), reply.reason) == (Error, reason)
 
 
+@pytest.mark.parametrize(("text", "reason"), [item for item in REFUSED.items() if item[0].startswith("redis.call")])
+def test_redis_pcall_hides_no_refusal_either(text, reason):
+    reply = ours([b"eval", f"{text.replace('redis.call', 'redis.pcall')} return 'ran'".encode(), b"1", KEY])
+    assert (type(reply), reply.reason) == (Error, reason)
+
+
+def test_redis_pcall_returns_the_errors_that_redis_has_too():
+    assert ours([b"eval", b"return redis.pcall('incr', KEYS[1]).err and 'caught'", b"1", KEY]) == b"caught"
+
+
 @pytest.mark.parametrize("text", CAUGHT)
 def test_what_redis_refuses_too_is_caught(text):
     assert ours(guarded(text)) == b"caught"
@@ -92,20 +99,3 @@ def test_exactly_the_commands_that_redis_offers_to_scripts_are_served_or_escape_
 
 def test_a_script_may_look_for_what_we_lack():
     assert ours([b"eval", b"if redis.setresp then redis.setresp(2) end return 1", b"0"]) == 1
-
-
-@pytest.mark.parametrize(
-    ("text", "count"),
-    [
-        (
-            "for i = 1, 99 do redis.pcall('del', 'other') end redis.pcall('sort', 'a') redis.pcall('nothing') return 1",
-            2,
-        ),
-        ("redis.pcall('del', 'other') return redis.pcall('sort', 'a')", 1),
-        ("redis.call('del', 'other')", 0),
-    ],
-)
-def test_the_refusals_that_are_not_its_reply_are_kept(text, count):
-    key = Draft(None, 0, 100)
-    at_once(Scripts().running(key, [b"eval", text.encode(), b"1", KEY]))
-    assert len(key.refusals) == count

@@ -91,12 +91,17 @@ def test_pcall_catches_no_limit(script):
 def test_pcall_hides_no_refusal_of_a_command_that_redis_would_run(attempt, call):
     key = OneKey()
     assert key(b"sadd", KEY, b"b") == 1
-    uncaught, refusal = (key(*words_for(f"return redis.{name}({call})")) for name in ("call", "pcall"))
+    uncaught = key(*words_for(f"return redis.call({call})"))
     reply = key(*words_for(f"{attempt % call} return redis.call('del', KEYS[1])"))
     assert isinstance(reply, Error)
-    assert (reply.text.startswith(refusal.text), reply.reason, key(b"exists", KEY)) == (True, uncaught.reason, 1)
-    caught = "tostring((pcall(redis.call, 'mistyped')))"
-    assert key(*words_for(f"pcall(redis.pcall, {call}) return {caught}")) == b"false"
+    refusal = uncaught.text.partition(" script: ")[0]
+    assert (reply.text.startswith(refusal), reply.reason, key(b"exists", KEY)) == (
+        True,
+        uncaught.reason,
+        1,
+    )
+    assert key(*words_for(f"pcall(redis.pcall, {call}) return 1")).reason == uncaught.reason
+    assert key(*words_for("return tostring((pcall(redis.call, 'mistyped')))")) == b"false"
 
 
 def test_scripts_that_end_inside_pcall_leave_nothing_in_the_interpreter():

@@ -348,9 +348,9 @@ async def test_slowlog_has_the_latest_entries_with_shortened_arguments():
     ids=["sliding", "barrier", "without a key", "split"],
 )
 @pytest.mark.parametrize("is_queued", [False, True])
-async def test_a_refusal_that_a_script_ignores_is_among_the_errors(served, redis, keys, text, is_queued):
+async def test_a_refusal_ends_each_kind_of_script_that_tries_to_ignore_it(served, redis, keys, text, is_queued):
     words = ["EVAL", text, len(keys), *keys]
-    assert (await redis("MULTI", words, "EXEC"))[-1] == [1] if is_queued else await redis(words) == 1
+    reply = (await redis("MULTI", words, "EXEC"))[-1][0] if is_queued else await redis(words)
+    assert str(reply).startswith("-ERR")
     [row] = served.api.commands.counts.error_stats.rows()
-    assert (row.command, row.reason, row.count) == ("EVAL", "across-keys", 1)
-    assert "errorstat_" not in (await redis("INFO errorstats")).decode()
+    assert (row.reason, row.count) == ("across-keys", 1)

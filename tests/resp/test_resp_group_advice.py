@@ -122,8 +122,8 @@ async def test_a_cluster_client_learns_which_clients_can_select_the_database():
             assert not is_refused(await last_reply(redis, commands, 16)), commands
 
 
-async def test_debug_shows_the_advice_that_a_script_has_ignored(served, redis):
-    assert await redis(*script("redis.pcall('incr', '{t}b') return 1", "{t}a")) == 1
+async def test_debug_shows_the_advice_that_a_script_has_tried_to_ignore(served, redis):
+    assert "database 16" in await redis(*script("redis.pcall('incr', '{t}b') return 1", "{t}a"))
     assert ["database 16" in row for row in error_rows(served)] == [True]
 
 

@@ -13,7 +13,7 @@ from zephyr.protocol.operations import CONDITIONS_MAX, VERSIONS_MAX, ForwardUpda
 from zephyr.protocol.requests import NO_SIGNAL, Signal
 from zephyr.redis.blocks import BRIEF_REPLY_BYTES_MAX, Block, has_brief_replies
 from zephyr.redis.dumps import lends, reference_in
-from zephyr.redis.replies import REFUSALS_MAX, Error, Reply, pack_reply, reply_bytes, unpack_reply, unpacking_reply
+from zephyr.redis.replies import Error, Reply, pack_reply, reply_bytes, unpack_reply, unpacking_reply
 from zephyr.resources.slices import Meter, Work
 from zephyr.store.record import VERSION_BYTES, record_is_valid
 
@@ -110,7 +110,7 @@ def encode_outcome(outcome: Outcome) -> UpdateOutcome:
         b"" if outcome.replies is None else pack_reply(outcome.replies),
         0 if outcome.signal is NO_SIGNAL else outcome.signal.value,
         outcome.missing_bytes,
-        pack_reply([*outcome.refusals]) if outcome.refusals else b"",
+        b"",
         outcome.reads,
         outcome.seen,
     )
@@ -159,8 +159,6 @@ def decode_outcome(reply: UpdateOutcome, request: UpdateRequest, decoded: Reply 
     if request.kind == "commands" and failure is None:
         try:
             replies = outcome.replies = unpack_reply(reply.replies) if decoded is None else decoded
-            if reply.refusals and isinstance(refusals := unpack_reply(reply.refusals), list):
-                outcome.refusals = tuple([item for item in refusals[:REFUSALS_MAX] if isinstance(item, Error)])
         except ValueError:
             return None
         if not (isinstance(replies, Error) or (isinstance(replies, list) and len(replies) == len(request.commands))):

@@ -1,7 +1,6 @@
 """The counts behind `INFO commandstats` and `errorstats`. CONFIG RESETSTAT resets them, but not the metrics."""
 
 from collections import Counter
-from collections.abc import Iterable
 from typing import Final
 
 import structlog
@@ -88,14 +87,6 @@ class Statistics:
     def count_in_vain(self, sender: Sender, command: str, reason: str, advice: str) -> None:
         """Count a command that succeeds, but cannot have the effect that its client waits for."""
         self._error_stats.count(sender, command, reason, advice, monotonic_s())
-
-    def count_refusals(self, sender: Sender, spec: CommandSpec, refusals: Iterable[Error]) -> None:
-        """Count the refusals that the scripts of a command have got and ignored. They are no error replies."""
-        title = spec.title if spec.kind is CommandKind.SCRIPT else "EVAL"
-        for refusal in refusals:
-            self._error_stats.count(
-                sender, title, refusal.reason, f"ignored by redis.pcall: {refusal.text}", monotonic_s()
-            )
 
     def _count_code(self, error: Error, count: int) -> str:
         code = code_of(error.text)

@@ -329,8 +329,6 @@ class FanOut(BlockGroup):
         outcome, size_bytes, held_bytes = block.outcome, reply_bytes(replies), block.room_bytes()
         assert type(outcome) is Outcome
         share.is_discarded = type(outcome.replies) is Error
-        if outcome.refusals:
-            self._session.count_refusals(share.spec, outcome.refusals)
         if size_bytes > self._largest_bytes:
             self._largest, self._largest_bytes = share, size_bytes
         if not self.budget.try_add(size_bytes, _values_bytes(share, replies, size_bytes)):

@@ -95,8 +95,6 @@ class ReplyWriter:
             return outcome
         if outcome.failure is not None:
             return refusal_of(outcome)
-        if outcome.refusals:
-            self._session.count_refusals(call.spec, outcome.refusals)
         return command_reply(call.request, call.argv, outcome, (call.ended or call.began).unix_ms, self._value_max)
 
     def _add_unusual(self, at: int, reply: object, encoding_s: float) -> int:
