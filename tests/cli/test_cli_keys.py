@@ -1,7 +1,6 @@
 """How keys are typed and printed in a shell."""
 
 import io
-import json
 from urllib.parse import unquote
 
 import pytest
@@ -51,26 +50,19 @@ def test_any_key_gets_from_scan_to_del(way, node, capfdbinary, monkeypatch):
     assert deleted(node) == AWKWARD_KEYS
 
 
+@pytest.mark.parametrize("text", ["a%20b", "u%3A1"])
+@pytest.mark.parametrize("command", ["get", "del k", "put", "incr", "ttl", "explain", "ring owner"])
+def test_an_argument_with_two_readings_is_refused_before_anything_is_sent(command, text, node, capfdbinary):
+    error = refused(run(capfdbinary, *command.split(), text), 64)
+    assert ("--literal" in error, "--encoded" in error, node.requests) == (True, True, [])
+
+
 @pytest.mark.parametrize(
-    "case",
-    [
-        ((200, 404), (), ["a%2520b"], ""),
-        ((409, 404), (), ["a%2520b"], ""),
-        ((200, 200), (), ["a%2520b"], "--encoded"),
-        ((404, 200), (), ["a%20b", "a%2520b"], ""),
-        ((404, 404), (), ["a%2520b", "a%20b"], ""),
-        ((503,), (), ["a%2520b", "a%20b"], "failed"),
-        ((404, 200), ("--if-match", "*"), ["a%20b"], ""),
-        ((), ("--literal",), ["a%2520b"], ""),
-    ],
+    ("words", "key"), [("a%20b --literal", "a%2520b"), ("a%20b --encoded", "a%20b"), ("50%", "50%25")]
 )
-def test_del_spares_the_other_reading_if_the_key_is_stored_as_typed(case, node, capfdbinary):
-    lookups, options, keys, warning = case
-    for status in (*lookups, *[204] * len(keys)):
-        node.will_answer(status)
-    code, out, err = run(capfdbinary, "del", "a%20b", "-o", "json", *options)
-    assert (code, deleted(node), json.loads(out)["key"]) == (0, keys, keys[0])
-    assert warning in err if warning else not err
+def test_an_argument_with_one_reading_is_one_request(words, key, node, capfdbinary):
+    node.will_answer(204)
+    assert (run(capfdbinary, "del", *words.split()), deleted(node)) == ((0, b"", ""), [key])
 
 
 @pytest.mark.parametrize("options", [(), ("--literal",)])
@@ -111,12 +103,11 @@ def test_a_prefix_that_looks_like_a_pattern_or_encoded_gets_a_hint(command, pref
     assert hint in err
 
 
-@pytest.mark.parametrize(("text", "key", "hint"), [("a\nb", "a%0Ab", "--stdin"), ("u%3A1", "u%253A1", "--encoded")])
-def test_del_takes_a_doubtful_argument_literally_with_a_hint(text, key, hint, node, capfdbinary):
+def test_del_takes_an_argument_with_a_line_break_as_one_key_with_a_hint(node, capfdbinary):
     node.will_answer(204)
-    code, _, err = run(capfdbinary, "del", text)
-    assert (code, deleted(node)) == (0, [key])
-    assert hint in err
+    code, _, err = run(capfdbinary, "del", "a\nb")
+    assert (code, deleted(node)) == (0, ["a%0Ab"])
+    assert "--stdin" in err
 
 
 @pytest.mark.parametrize(
@@ -126,12 +117,6 @@ def test_del_refuses_other_formats_on_stdin_with_a_hint(data, hint, node, capfdb
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(data)))
     assert hint in refused(run(capfdbinary, "del", "--stdin"), 64)
     assert not node.requests
-
-
-@pytest.mark.parametrize("command", ["get", "ttl"])
-def test_a_miss_of_a_key_that_looks_encoded_gets_a_hint(command, node, capfdbinary):
-    node.will_answer(404)
-    assert "--encoded" in refused(run(capfdbinary, command, "u%3Aa"), 3)
 
 
 @pytest.mark.parametrize(("prefix", "advice"), [("s:*", "s:"), ("a b*", "'a b'"), ("*", "''"), ("a*b*", "user:")])

@@ -40,8 +40,11 @@ def test_a_removal_is_one_request(text, existed):
 
 
 @pytest.mark.parametrize("unknown", [LOST, Response(504, NODE, b""), Response(502, {}, b"")])
-def test_a_removal_with_an_unknown_outcome_is_repeated_and_counts_as_true(unknown):
-    assert play(client().remove("k"), unknown, DONE) == (True, ["DELETE /kv/k?report=true", "DELETE /kv/k"])
+def test_a_removal_with_an_unknown_outcome_is_repeated_and_is_true_only_if_it_has_seen_the_value_go(unknown):
+    twice = ["DELETE /kv/k?report=true"] * 2
+    assert play(client().remove("k"), unknown, report(b"true")) == (True, twice)
+    assert play(client().remove("k"), unknown, report(b"false")) == (False, twice)
+    assert play(client().remove("k"), unknown, unknown, DONE) == (False, [*twice, "DELETE /kv/k"])
 
 
 @pytest.mark.parametrize("status", [200, 404])

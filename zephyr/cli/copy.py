@@ -70,7 +70,8 @@ def _parse_urls(_context: click.Context, parameter: click.Parameter, text: str) 
     help="Nodes of the target cluster, or a Redis URL.",
 )  # fmt: skip
 @click.option("--prefix", default="", metavar="TEXT", help="Literal key prefix, not a pattern.")
-@click.option("--overwrite", is_flag=True, help="Replace keys that the target already has, instead of keeping them.")
+@click.option("--overwrite", is_flag=True, help="The source wins: replace keys that the target already has.")
+@click.option("--keep", is_flag=True, help="The target wins: keep such keys, even if their values differ.")
 @click.option(
     "--dry-run", is_flag=True,
     help="Write nothing. List the source's keys and commands that the target does not support; exit with 1 if any.",
@@ -95,6 +96,7 @@ def copy(
     target_urls: _Urls,
     prefix: str,
     overwrite: bool,
+    keep: bool,
     dry_run: bool,
     verify: bool,
     concurrency: int,
@@ -104,15 +106,19 @@ def copy(
 ) -> int:
     """Copy keys of all databases with their TTLs, between clusters or from and to Redis. It is safe to run again.
 
-    The exit code is 1 if keys are left out: other types, such as streams, or keys that the target refused.
+    The exit code is 1 if keys are left out: other types, such as streams, or keys that the target refused. So it is
+    if the target keeps a key with another value, unless --overwrite or --keep says which side wins.
     """
     from zephyr.cli.copying import copy_keys  # noqa: PLC0415  # slow
     from zephyr.cli.copying.comparison import compare_keys  # noqa: PLC0415
 
     if set(source_urls.http) & set(target_urls.http) and not target_urls.redis:
         raise click.UsageError("--from and --to name the same node.")
-    if verify and (dry_run or overwrite):
-        raise click.UsageError(f"--verify only compares; run it without {'--dry-run' if dry_run else '--overwrite'}.")
+    if overwrite and keep:
+        raise click.UsageError("Give either --overwrite or --keep.")
+    if verify and (dry_run or overwrite or keep):
+        other = "--dry-run" if dry_run else "--overwrite" if overwrite else "--keep"
+        raise click.UsageError(f"--verify only compares; run it without {other}.")
     warnings: dict[str, None] = {}
     report: KeysReport[Any]
     results: Generator[Any]
@@ -125,7 +131,7 @@ def copy(
         elif dry_run:
             report, results = _dry_run(source, target, os.fsencode(prefix), concurrency)
         else:
-            report = CopyReport()
+            report = CopyReport(target_wins=keep)
             results = copy_keys(source, target, os.fsencode(prefix), overwrite=overwrite, concurrency=concurrency)
         stack.callback(results.close)
         advance = stack.enter_context(_progress(report))

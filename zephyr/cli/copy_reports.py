@@ -8,7 +8,7 @@ from urllib.parse import quote
 import click
 
 from zephyr.cli.keys import readable, reprinted
-from zephyr.cli.output import print_json, print_message, print_table, print_warnings, printable
+from zephyr.cli.output import print_json, print_message, print_table, printable
 from zephyr.config import SHORT_KEY_BYTES_MAX
 
 if TYPE_CHECKING:
@@ -105,16 +105,17 @@ class KeysReport(ABC, Generic[Result]):
 class CopyReport(KeysReport["KeyResult"]):
     """The report of a copy: how many keys were copied, kept, skipped or refused."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, target_wins: bool) -> None:
         super().__init__("copied", "kept", "gone", "failed", "skipped", "bytes")
+        self._target_wins = target_wins
         self._skipped: Counter[str] = Counter()
         self._left_out: set[int] = set()
         self._kept = _Groups(KEPT_KEYS_SHOWN)
 
     @property
     def is_clean(self) -> bool:
-        """Whether no key failed or was skipped. A kept key is fine: clients may already write to the target."""
-        return not self.counts["failed"] and not self._skipped
+        """Whether no key failed or was skipped, and each kept one is equal or may differ."""
+        return not self.counts["failed"] and not self._skipped and (self._target_wins or not self._kept.counts)
 
     def add(self, result: KeyResult) -> None:
         """Count one key. A failure is printed at once."""
@@ -142,12 +143,16 @@ class CopyReport(KeysReport["KeyResult"]):
         for reason, count in self._skipped.items():
             print_message(f"skipped {_keys(count)}: {reason}")
         different, unchecked = self._kept.counts["value"], self._kept.counts["unchecked"]
+        lines = []
         if different:
-            keys = f"{_keys(different)}, which it keeps: {self._kept.examples('value')}"
-            print_warnings([f"the target has a different value for {keys}; if the source is right, add --overwrite"])
+            examples = self._kept.examples("value")
+            lines.append(f"the target has a different value for {_keys(different)}, which it keeps: {examples}")
         if unchecked:
             reason = self._kept.named["unchecked"][0].detail
-            print_warnings([f"the target keeps {_keys(unchecked)} that could not be compared: {reason}"])
+            lines.append(f"the target keeps {_keys(unchecked)} that could not be compared: {reason}")
+        advice = "" if self._target_wins else "; add --overwrite if the source is right, or --keep if the target is"
+        for line in lines:
+            print_message(line + advice)
         if is_json:
             kept = {"kept_different": different, "kept_unchecked": unchecked}
             left = {"skipped_by_reason": self._skipped, "databases_left_out": sorted(self._left_out)}

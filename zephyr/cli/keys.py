@@ -21,7 +21,6 @@ _ESCAPED = frozenset(" *?['\"\\%#")
 _KEPT_IN_URLS = "/:@!$&()+,;="
 """What RFC 3986 allows in a path besides letters, digits and - . _ ~, without `_ESCAPED`."""
 _JSON_LINE = re.compile(r'^ *[{\[]?"', re.MULTILINE)
-ENCODED_HINT = "if the key is percent-encoded, as in the output of `zephyr scan`, add --encoded"
 
 
 def readable(key: bytes) -> str:
@@ -56,12 +55,6 @@ def key_of(text: str, *, is_encoded: bool) -> bytes:
     return unquote_to_bytes(raw) if is_encoded else raw
 
 
-def other_key_printed_as(text: str) -> bytes | None:
-    """Return the key that is printed as this text, unless that is the text itself."""
-    key = key_of(text, is_encoded=True)
-    return key if "%" in text and text in (url_safe(key), readable(key)) else None
-
-
 def looks_encoded(key: bytes) -> bool:
     """Return whether a key contains a percent-escape."""
     return unquote_to_bytes(key) != key
@@ -86,15 +79,13 @@ def flush_warnings(prefix: str) -> list[str]:
     return [f"--prefix is literal text, not a pattern, so {others} remain: write --prefix {shlex.quote(meant[1])}"]
 
 
-def deletion_warnings(texts: Sequence[str], *, is_encoded: bool) -> list[str]:
+def deletion_warnings(texts: Sequence[str]) -> list[str]:
     """Describe how the arguments of `del` may differ from what the user meant."""
     warnings = []
     if "-" in texts:
         warnings.append("- is taken as a key; --stdin reads keys from a pipe")
     if any("\n" in text or "\r" in text for text in texts):
         warnings.append("an argument with line breaks is taken as one key; --stdin reads one key per line")
-    if not is_encoded and any(looks_encoded(os.fsencode(text)) and not other_key_printed_as(text) for text in texts):
-        warnings.append(f"% is taken literally; {ENCODED_HINT}")
     return warnings
 
 

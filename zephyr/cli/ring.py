@@ -77,7 +77,7 @@ def _size(size_bytes: int | None) -> str | None:
 
 
 @ring.command("owner")
-@key_argument()
+@key_argument
 @client_options
 def ring_owner(key: bytes, *, database: int, urls: list[str], timeout_s: float, output: str) -> None:
     """List the owners of one key in order of preference."""

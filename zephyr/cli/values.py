@@ -3,7 +3,6 @@
 `zephyr.cli.keys` says how keys are printed, and `key_arguments` how they are typed. JSON percent-encodes them fully.
 """
 
-import functools
 import os
 import re
 import sys
@@ -16,13 +15,11 @@ import click
 from zephyr.cli.client import ask, client_options, document_of, query_of, quoted
 from zephyr.cli.databases import NO_VALUE, hint_at_other_databases
 from zephyr.cli.key_arguments import (
-    Deletion,
-    Lookup,
     check_encoding,
     database_option,
-    deletions,
     encoding_options,
     key_argument,
+    named_key,
 )
 from zephyr.cli.keys import (
     deletion_warnings,
@@ -108,7 +105,7 @@ def _conditions(if_match: str | None, if_none_match: str | None) -> dict[str, st
 
 
 @click.command()
-@key_argument()
+@key_argument
 @click.option("--r", metavar="COUNT", help="Replicas that must answer the read: 1, quorum, all or a number.")
 @client_options
 def get(*, key: bytes, r: str | None, database: int, urls: list[str], timeout_s: float, output: str) -> None:
@@ -138,7 +135,7 @@ def _expires_s(response: Response) -> int | None:
 
 
 @click.command()
-@key_argument(creates=True)
+@key_argument
 @click.argument("value", required=False)
 @click.option("--ttl", metavar="DURATION", help="Time to live: 30, 500ms, 5m, 2h, 7d. Default: no limit.")
 @click.option("--content-type", metavar="TYPE", help="Content type, stored with the value and returned with it.")
@@ -205,21 +202,16 @@ def delete(
         raise click.UsageError("Give either at least one KEY or --stdin.")
     check_encoding(is_encoded=is_encoded, is_literal=is_literal)
     if not is_literal:
-        print_warnings(deletion_warnings(texts, is_encoded=is_encoded))
+        print_warnings(deletion_warnings(texts))
     if is_piped:
-        found = list(map(Deletion, keys_from_stdin(is_encoded=not is_literal)))
-    elif is_encoded or is_literal:
-        found = [Deletion(key_of(text, is_encoded=is_encoded)) for text in texts]
+        found = keys_from_stdin(is_encoded=not is_literal)
     else:
-        found = deletions(texts, Lookup(urls, timeout_s, w, database))
+        found = [named_key(text, is_encoded=is_encoded, is_literal=is_literal) for text in texts]
     found, headers = list(dict.fromkeys(found)), _conditions(if_match, if_none_match)
-    path_of = functools.partial(_path, database=database, w=w, sloppy="true" if sloppy else None)
-    # A condition applies to one value, so an ambiguous argument then deletes only one of its two keys.
-    paths = [[path_of(key)] if also is None or headers else [path_of(key), path_of(also)] for key, also in found]
-    for done, (key, _) in enumerate(found):
+    paths = [_path(key, database, w=w, sloppy="true" if sloppy else None) for key in found]
+    for done, key in enumerate(found):
         try:
-            for path in paths[done]:
-                ask(urls, timeout_s, "DELETE", path, headers=headers)
+            ask(urls, timeout_s, "DELETE", paths[done], headers=headers)
         except CliError as error:
             if len(found) == 1:
                 raise
@@ -237,7 +229,7 @@ def _step(text: str) -> int:
 
 
 @click.command("incr", context_settings={"ignore_unknown_options": True})  # Otherwise -5 would be an option.
-@key_argument(creates=True)
+@key_argument
 @click.argument("step", default="1", type=_step)
 @click.option("--ttl", metavar="DURATION", help="Time to live of a new value. An existing value keeps its own.")
 @_write_options
@@ -266,7 +258,7 @@ def increment(
 
 
 @click.command()
-@key_argument()
+@key_argument
 @click.argument("duration", required=False)
 @_write_options
 @client_options
@@ -388,7 +380,7 @@ def flush(
 
 
 @click.command()
-@key_argument()
+@key_argument
 @client_options
 def explain(key: bytes, *, database: int, urls: list[str], timeout_s: float, output: str) -> None:
     """Show a key's owners, the state of each replica, and why a read misses."""

@@ -219,16 +219,21 @@ class Operations:
         checked((yield from self.request("DELETE", target, None, conditions(if_match), idempotent=if_match is None)))
 
     def remove(self, key: Key) -> Steps[bool]:
-        """Delete a key, and return whether it had a value. After an unknown outcome, repeat and return True."""
+        """Delete a key, also after an unknown outcome. Return whether this call is known to have removed its value."""
         try:
-            response = checked((yield from self.request("DELETE", self._target(key_path(key), report="true"))))
+            return (yield from self._remove_once(key))
         except OutcomeUnknownError as unknown:
             try:
-                yield from self.delete(key)  # A plain deletion is retried at other nodes.
+                with contextlib.suppress(OutcomeUnknownError):
+                    return (yield from self._remove_once(key))
+                yield from self.delete(key)  # A plain deletion is retried at further nodes.
             except UnavailableError as error:  # It would claim that nothing was changed.
                 raise unknown from error
-            return True
-        return response.status != 200 or bool(response.json()["existed"])
+            return False
+
+    def _remove_once(self, key: Key) -> Steps[bool]:
+        response = checked((yield from self.request("DELETE", self._target(key_path(key), report="true"))))
+        return response.status == 200 and bool(response.json()["existed"])
 
     def incr(
         self, key: Key, step: int = 1, *, ttl: Ttl = None, if_match: str | None = None, w: Quorum = None

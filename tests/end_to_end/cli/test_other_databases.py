@@ -35,7 +35,7 @@ def test_each_key_command_works_in_the_database_that_it_names(served, zephyr):
     _, zero, one = served
     zero.set("a b", "zero")
     one.set("a b", "one")
-    assert zephyr("get", "-n", "1", "a%20b") == "one"
+    assert zephyr("get", "-n", "1", "--encoded", "a%20b") == "one"
     [replica] = json.loads(zephyr("explain", "--database", "2", "a b", "-o", "json"))["replicas"]
     assert replica["state"] == "absent"
     assert " value " in zephyr("explain", "-n", "1", "a b").replace("\t", " ")
@@ -44,7 +44,7 @@ def test_each_key_command_works_in_the_database_that_it_names(served, zephyr):
     zephyr("ttl", "-n", "1", "n", "1h")
     assert int(zephyr("ttl", "-n", "1", "n")) > 3000
     assert one.get("n") == b"-3"
-    zephyr("del", "-n", "1", "a%20b")
+    zephyr("del", "-n", "1", "--encoded", "a%20b")
     assert zephyr("scan", "-n", "1") == "n\n"
     one.set("a c", "one")
     zephyr("flush", "-n", "1", "--prefix", "a")

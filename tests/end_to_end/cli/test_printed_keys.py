@@ -67,37 +67,28 @@ def test_each_printed_key_fits_behind_kv_for_curl(cache, zephyr, lone_node):
     assert output == b"".join(map(unquote_to_bytes, words))
 
 
-@pytest.mark.parametrize("way", ["arguments", "reversed", "--encoded", "--stdin"])
+@pytest.mark.parametrize("way", ["--encoded", "--stdin"])
 def test_del_removes_all_keys_that_scan_printed(way, cache, zephyr, monkeypatch):
     words = fill(cache, zephyr)
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO("\n".join(words).encode())))
-    arguments = {"arguments": words, "reversed": words[::-1], "--encoded": [way, *words], "--stdin": [way]}[way]
-    assert zephyr("del", *arguments).err == b""
+    assert zephyr("del", way, *(words if way == "--encoded" else ())).err == b""
     assert zephyr("scan").out == b""
 
 
-def test_each_command_finds_a_printed_key_unless_another_is_stored_under_that_text(cache, zephyr):
-    words = fill(cache, zephyr)
-    for word in words:
-        key = word.encode() if word.encode() in KEYS else unquote_to_bytes(word)
-        assert zephyr("get", word).out == key
+def test_each_command_finds_a_printed_key(cache, zephyr):
+    for word in fill(cache, zephyr):
+        assert zephyr("get", "--encoded", word).out == unquote_to_bytes(word)
     for word in ("u:%C3%A9", "u:%7Bt%7Dx", "u:a%5Db"):
-        assert zephyr("ring", "owner", word).out.decode().splitlines()[1].split("\t")[0] == word
-        explained = json.loads(zephyr("explain", word, "-o", "json").out)
+        assert zephyr("ring", "owner", "--encoded", word).out.decode().splitlines()[1].split("\t")[0] == word
+        explained = json.loads(zephyr("explain", "--encoded", word, "-o", "json").out)
         assert unquote_to_bytes(explained["key"]) == unquote_to_bytes(word)
-        zephyr("ttl", word, "1h")
+        zephyr("ttl", "--encoded", word, "1h")
         assert cache.get_entry(unquote_to_bytes(word)).ttl > 3000
         zephyr("get", "--literal", word, code=3)
 
 
-def test_del_removes_only_the_key_that_is_stored_as_typed(cache, zephyr):
+def test_del_removes_only_the_reading_that_was_chosen(cache, zephyr):
     fill(cache, zephyr, {b"a b", b"a%20b"})
-    assert b"--encoded" in zephyr("del", "a%20b").err
+    zephyr("del", "a%20b", code=64)
+    zephyr("del", "--literal", "a%20b")
     assert (cache.get(b"a b"), cache.get(b"a%20b")) == (b"a b", None)
-
-
-@pytest.mark.parametrize("command", ["put", "incr"])
-def test_a_command_that_creates_keys_never_changes_the_other_reading(command, cache, zephyr):
-    fill(cache, zephyr, {b"a b"})
-    assert b"--encoded" in zephyr(command, "a%20b", "7").err
-    assert (cache.get(b"a b"), cache.get(b"a%20b")) == (b"a b", b"7")

@@ -40,7 +40,9 @@ async def test_a_copy_preserves_metadata_keeps_existing_keys_and_reports_refused
     target.set("a:both", "new")
     summary = b"2 copied (4 bytes), 1 already there, 0 expired or deleted, 0 failed\n"
     result = copy(node.http, "--prefix", "a:")
-    assert (result[1], "a different value for 1 key, which it keeps: a:both;" in refused(result, 0)) == (summary, True)
+    assert (result[1], "a different value for 1 key, which it keeps: a:both;" in refused(result, 1)) == (summary, True)
+    assert "which it keeps: a:both" in refused(copy(node.http, "--prefix", "a:", "--keep"), 0)
+    assert copy(node.http, "--prefix", "a:page")[::2] == (0, ""), "an equal value is no conflict"
     page = target.request("GET", "/kv/a:page").headers
     assert headers.items() <= page.items()
     assert "x-zephyr-ttl" not in page, "max-age is not a TTL"

@@ -80,8 +80,8 @@ def test_verify_finds_each_kind_of_difference_and_no_other(sides, copy):
     expected = {(15, key.encode()): kind for key, (_, _, kind) in CHANGES.items() if kind}
     assert verify(copy, *arguments) == (1, expected)
     code, out, err = copy(*arguments, "-o", "json")
-    assert (code, json.loads(out)["kept_different"]) == (0, [*expected.values()].count("value"))
-    assert "the target has a different value for 11 keys" in refused((code, out, err), 0)
+    assert (code, json.loads(out)["kept_different"]) == (1, [*expected.values()].count("value"))
+    assert "the target has a different value for 11 keys" in refused((code, out, err), 1)
 
 
 def test_only_the_keys_of_the_prefix_and_the_named_databases_are_compared(old, ours, copy):
@@ -141,7 +141,9 @@ def test_a_copy_needs_no_right_to_read_the_target(old, back, copy):
     for port in (old, back):
         with client(port) as server:
             server.set("key", port)
-    assert "1 key that could not be compared" in refused(copy(old, user_url(back, "+set", "+info")), 0)
+    target = user_url(back, "+set", "+info")
+    assert "1 key that could not be compared" in refused(copy(old, target), 1)
+    assert "1 key that could not be compared" in refused(copy(old, target, "--keep"), 0)
 
 
 def test_neither_option_sends_a_write(old, back, ours, copy, between_pages):

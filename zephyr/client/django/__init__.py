@@ -272,7 +272,7 @@ class ZephyrCache(BaseCache):  # type: ignore[misc]  # Django has no types
     # --- removing -----------------------------------------------------------------------------------
 
     def delete(self, key: str, version: Any = None) -> bool:
-        """Delete a key, and return whether it existed."""
+        """Delete a key. Return True only if this call is known to have removed its value."""
         return self._attempt(partial(self._remove, self._stored_key(key, version)), substitute=False)
 
     def _remove(self, name: bytes) -> bool:
