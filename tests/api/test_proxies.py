@@ -93,7 +93,7 @@ async def test_keys_and_entity_tags_survive_a_proxy(program, tmp_path):
 
 
 @pytest.mark.parametrize("program", ["nginx", "haproxy"])
-async def test_a_node_that_is_paused_fails_no_request_that_may_be_repeated(program, tmp_path):
+async def test_a_node_that_is_paused_fails_no_read(program, tmp_path):
     unanswered = []
 
     class Paused(asyncio.Protocol):
@@ -114,28 +114,44 @@ async def test_a_node_that_is_paused_fails_no_request_that_may_be_repeated(progr
         await asyncio.get_running_loop().create_server(Paused, "127.0.0.1", 0) as paused,
         behind(program, served.address[1], tmp_path, paused.sockets[0].getsockname()[1]) as port,
     ):
-        for method in ("PUT", "PUT", "GET", "GET", "DELETE", "DELETE"):
+        async with connected(served.address[1]) as client:
+            await client.ask("PUT", "/kv/a//b%2Fc", b"value")
+        for _ in range(2):
             async with connected(port) as client:
-                assert (await client.ask(method, "/kv/a", b"value" if method == "PUT" else None)).status < 300
-    assert any(b" /kv/a " in request for request in unanswered), "the proxy has asked the paused node"
+                assert (await client.ask("GET", "/kv/a//b%2Fc")).body == b"value"
+    assert any(b" /kv/a//b%2Fc " in request for request in unanswered), "the proxy has asked the paused node"
 
 
-@pytest.mark.nightly(but=["5-nginx", "100000-haproxy"])
 @pytest.mark.parametrize("program", ["nginx", "haproxy"])
-@pytest.mark.parametrize("size", [5, 100_000])
-async def test_a_body_that_follows_its_headers_is_repeated_too(program, size, tmp_path):
-    with socket.create_server(("127.0.0.1", 0)) as paused:
-        async with (
-            serving(real_node=a_lonely_node()) as served,
-            behind(program, served.address[1], tmp_path, paused.getsockname()[1]) as port,
-        ):
-            for key in (b"a", b"b"):
-                async with connected(port) as client:
-                    head = b"PUT /kv/%s HTTP/1.1\r\nHost: h\r\nConnection: close\r\nContent-Length: %d\r\n\r\n"
-                    client.send(head % (key, size))
-                    await asyncio.sleep(0.05)  # The body travels in a later packet.
-                    client.send(bytes(size))
-                    assert (await client.ended()).startswith(b"HTTP/1.1 201")
+@pytest.mark.parametrize("method", ["PUT", "DELETE", "POST"])
+async def test_a_write_that_a_node_may_have_applied_is_not_repeated(program, method, tmp_path):
+    received = []
+
+    class Dying(asyncio.Protocol):
+        """It passes health checks, and closes the connection of any other request."""
+
+        def connection_made(self, transport: asyncio.Transport) -> None:
+            self.transport = transport
+
+        def data_received(self, data: bytes) -> None:
+            if data.startswith(b"GET /readyz "):
+                self.transport.write(b"HTTP/1.0 200 OK\r\n\r\n")
+            else:
+                received.append(data)
+            self.transport.close()
+
+    async with (
+        await asyncio.get_running_loop().create_server(Dying, "127.0.0.1", 0) as first,
+        await asyncio.get_running_loop().create_server(Dying, "127.0.0.1", 0) as second,
+        behind(program, first.sockets[0].getsockname()[1], tmp_path, second.sockets[0].getsockname()[1]) as port,
+        connected(port) as client,
+    ):
+        assert (await client.ask(method, "/kv/a", b"", If_Match='"1"')).status == 502
+    assert len(received) == 1
+
+
+def test_nginx_listens_only_on_loopback():
+    assert re.findall(r"listen (\S+);", (EXAMPLES / "nginx.conf").read_text()) == ["127.0.0.1:8000"]
 
 
 @pytest.mark.parametrize("program", ["nginx", "haproxy"])
@@ -159,9 +175,9 @@ async def test_a_dead_node_fails_no_request(program, tmp_path):
     ):
         for _ in range(4):
             async with connected(port) as client:
-                assert (await client.ask("POST", "/kv/n?incr=1", b"")).status == 200
-        async with connected(port) as client:
-            assert (await client.ask("GET", "/kv/n")).body == b"4"
+                assert (await client.ask("POST", "/kv/n//%2F?incr=1", b"")).status == 200
+        async with connected(served.address[1]) as client:
+            assert (await client.ask("GET", "/kv/n//%2F")).body == b"4"
 
 
 @pytest.mark.parametrize("program", ["nginx", "haproxy"])
