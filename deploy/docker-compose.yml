@@ -65,7 +65,10 @@ services:
       # if nodes outside this service join the cluster.
       ZEPHYR_JOIN_LISTS_ALL: "on"
       ZEPHYR_MEMORY: ${MEMORY:-256MiB}
-      ZEPHYR_DRAIN_TIMEOUT: 55s
+      # The nodes need no secrets while their ports are published only on loopback. Beyond that, they refuse to start
+      # without locked.yml or OPEN=on.
+      ZEPHYR_PUBLISHED_AT: ${BIND:-127.0.0.1}
+      ZEPHYR_OPEN: ${OPEN:-off}
       ZEPHYR_LOG_FORMAT: ${ZEPHYRCACHE_LOG_FORMAT:-json}
     depends_on:
       etcd:
@@ -84,8 +87,8 @@ services:
     security_opt: ["no-new-privileges:true"]
     # Docker restarts a node with the same id, also after a reboot, unless it was killed or stopped by hand.
     restart: unless-stopped
-    # This must exceed ZEPHYR_DRAIN_TIMEOUT, or Docker kills a node whose data the others still copy.
-    stop_grace_period: 60s
+    # A node exits as soon as it has handed off or saved its data, or when that has stalled for 30 s.
+    stop_grace_period: 10m
 
   # `up -d` returns when it has started the last container. This one does nothing but start last.
   ready:

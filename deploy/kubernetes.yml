@@ -1,5 +1,5 @@
-# A ZephyrCache cluster of three nodes, and one etcd, for evaluation: clients need no token. The chart in deploy/helm is
-# locked. docs/kubernetes.md explains both.
+# A ZephyrCache cluster of three nodes, and one etcd, for evaluation: the pods of this namespace need no token. The
+# chart in deploy/helm is locked. docs/kubernetes.md explains both.
 #
 #     kubectl apply -f deploy/kubernetes.yml
 #
@@ -50,8 +50,8 @@ spec:
     metadata:
       labels: {app: zephyr}
     spec:
-      # Longer than ZEPHYR_DRAIN_TIMEOUT: else the node is killed while the others still copy its data.
-      terminationGracePeriodSeconds: 60
+      # A node exits as soon as it has handed off its data, or when that has stalled for 30 s.
+      terminationGracePeriodSeconds: 600
       # Else Kubernetes sets variables such as ZEPHYR_PORT for each service, and they look like settings of the node.
       enableServiceLinks: false
       automountServiceAccountToken: false
@@ -81,7 +81,8 @@ spec:
             - {name: ZEPHYR_JOIN, value: "dns:zephyr-nodes:7946"}
             # A pod that this name no longer lists has stopped. Turn this off if other nodes join the cluster.
             - {name: ZEPHYR_JOIN_LISTS_ALL, value: "on"}
-            - {name: ZEPHYR_DRAIN_TIMEOUT, value: 55s}
+            # The ports have no secrets, so only the NetworkPolicy below protects them.
+            - {name: ZEPHYR_OPEN, value: "on"}
             - {name: ZEPHYR_LOG_FORMAT, value: json}
           # A node has five minutes to open its port.
           startupProbe:
@@ -110,6 +111,42 @@ spec:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
+---
+# Only the pods of this namespace reach the HTTP port, and only the nodes the others. The network plugin must enforce it.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: zephyr
+  labels: {app: zephyr}
+spec:
+  podSelector:
+    matchLabels: {app: zephyr}
+  policyTypes: [Ingress]
+  ingress:
+    - from:
+        - podSelector:
+            matchLabels: {app: zephyr}
+    - from:
+        - podSelector: {}
+      ports:
+        - port: 8080
+---
+# Whoever can write to etcd can flush the cache.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: zephyr-etcd
+  labels: {app: zephyr-etcd}
+spec:
+  podSelector:
+    matchLabels: {app: zephyr-etcd}
+  policyTypes: [Ingress]
+  ingress:
+    - from:
+        - podSelector:
+            matchLabels: {app: zephyr}
+      ports:
+        - port: 2379
 ---
 # Kubernetes may move pods for maintenance. It moves one node at a time, and waits until the cluster has healed.
 apiVersion: policy/v1

@@ -201,7 +201,7 @@ class Zephyr(System):
 
     def joining(self, place: Place, seeds: list[str]) -> list[str]:
         """Return the command that starts a node with these gossip addresses as seeds."""
-        command = [sys.executable, "-m", "zephyr", "node", "--id", place.name, "--gossip", place.gossip]
+        command = [sys.executable, "-m", "zephyr", "node", "--open", "--id", place.name, "--gossip", place.gossip]
         command += ["--peer", f"{place.host}:{place.peer_port}", "--http", f"{place.host}:{place.control_port}"]
         command += [
             "--gossip-profile",

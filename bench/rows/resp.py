@@ -29,7 +29,10 @@ for name, command, label, count, depth, requests, goal in (
 
 for command in ("GET", "SET", "INCR"):
     name, three = command.lower(), SIDES[f"quorum-{command.lower()}"]
-    eight, few = (Nodes(count, arguments=(*ARGUMENTS, "--redis-cluster-port", "127.0.0.1:0")) for count in (8, 3))
+    eight, few = (
+        Nodes(count, arguments=(*ARGUMENTS, "--redis-cluster-port", "127.0.0.1:0", "--redis-standalone", "off"))
+        for count in (8, 3)
+    )
     routed = Side(f"{command} by cluster clients, eight nodes", eight, ClusterResp(command))
     compare("resp", f"resp-eight-{name}", routed, Side("three nodes", few, routed.traffic), by_cpu=True, goal=1.3)
     distant = Side(f"{three.label} 2 ms apart", DistantNodes(3, arguments=ARGUMENTS), three.traffic)

@@ -18,8 +18,9 @@ clusterName: ""
 # clusterName, etcd.endpoints and keyring.existingSecret.
 settings: {}
 
-# The time that a stopping node has to hand off or save its data.
-drainTimeoutSeconds: 55
+# Limits the time in which a stopping node hands off or saves its data; what is left then is lost. By default, a node goes
+# on for as long as it advances, and Kubernetes waits for ten minutes.
+drainTimeoutSeconds: null
 
 # A volume for each node, in which it keeps its data across restarts. Choose this before you install.
 persistence:
@@ -50,14 +51,14 @@ service:
   nodePort: null  # That of the HTTP port, or one for each name: {http: 30080, redis: 30379}. Default: Kubernetes chooses.
 
 # What a key's replicas are spread over: zone (Kubernetes 1.35 or later), machine or none.
-# The name of a zone or machine may have at most 64 characters.
-failureDomain: none
+# An upgrade keeps it as it is installed, unless you set it. In a new installation: machine.
+failureDomain: null
 
 redis:
   enabled: true
   # An upgrade keeps the next two as they are installed, unless you set them.
   cluster: null  # Opens port 7379 for cluster clients. In a new installation: true.
-  standalone: null  # Without it, valkey-go and rueidis take 6379 for a cluster, and scans miss keys. In a new installation: false.
+  standalone: null  # Keeps cluster clients from starting at 6379, so that no scan there misses keys. In a new installation: true.
   sentinel: false  # Opens port 26379 for Sentinel clients.
   sentinelNames: []  # Their service names. Default: mymaster and the cluster's name.
 

@@ -331,7 +331,7 @@ groups:
         annotations:
           summary: A file of tokens, keys or certificates is invalid
           description: >-
-            {{ $labels.instance }} still uses its earlier content, and would not start again.
+            {{ $labels.instance }} uses its valid tokens or its earlier content, and would not start again.
           runbook_url: docs/runbook.md#zephyrsecretfileunusable
       - alert: ZephyrStateFolderUnusable
         expr: zephyr_state_folder_unusable > 0

@@ -189,7 +189,8 @@ async def test_tokens_and_certificates_are_read_and_an_open_node_is_named(tmp_pa
         findings = await examine(settings(http=f"0.0.0.0:{free_port()}", advertise="127.0.0.1", **values), bool)
         return {item.check: item.result for item in findings if item.check in ("tokens", "tls", "security")}
 
-    assert await results() == {"security": "warning"}
+    assert await results() == {"security": "failed"}
+    assert await results(open="on") == {"security": "warning"}
     assert await results(tokens=str(files.tokens), **files.tls_settings) == {"tokens": "ok", "tls": "ok"}
     files.renew(not_after=datetime(2001, 1, 1, tzinfo=UTC))
     assert await results(tokens=str(files.key), **files.tls_settings) == {"tokens": "failed", "tls": "failed"}

@@ -99,7 +99,7 @@ def test_a_text_that_is_no_duration_is_refused(text):
     [
         ("id", "a b", "--id: 'a b' is not 1 to 64 of the characters A-Z a-z 0-9 . _ -"),
         ("id", "", "--id: '' is not 1 to 64 of the characters A-Z a-z 0-9 . _ -"),
-        ("zone", "a/b", "--zone: 'a/b' is not up to 64 of the characters A-Z a-z 0-9 . _ -"),
+        ("zone", "a/b", "--zone: 'a/b' is not up to 253 of the characters A-Z a-z 0-9 . _ -"),
         ("cluster", "members", "--cluster: 'members' is not " + CLUSTER_EXPECTED),
         ("host", "a:1", "--host: 'a:1' is not an IP address or a host name, without a port"),
         ("http", "h:", "--http: 'h:' is not PORT or HOST:PORT"),
@@ -155,7 +155,7 @@ def test_an_ipv6_host_may_be_in_brackets():
     ],
 )
 def test_the_host_is_that_of_every_listener_which_names_none(arguments, listeners, capsys):
-    settings = shown(capsys, *arguments)
+    settings = shown(capsys, "--open", *arguments)
     assert [settings[name]["value"] for name in ("http", "peer", "gossip")] == listeners
 
 
@@ -225,6 +225,7 @@ def test_every_setting_has_its_flag_its_variable_and_its_key_in_a_file(name, cap
         "seeds": "127.0.0.1:1",
         "quorum": "1",
         "url": "http://h",
+        "databases": "2",
     }.get(spec.kind, "given")
     if spec.low is not None:
         text = format_value(spec, DEFAULTS[name])
@@ -233,6 +234,7 @@ def test_every_setting_has_its_flag_its_variable_and_its_key_in_a_file(name, cap
     partner = [flag(partners[name]), "given"] if name in partners else []
     partner += ["--redis", "2"] if name in ("redis_cluster_port", "redis_sentinel_port", "redis_sentinel_names") else []
     partner += ["--redis-sentinel-port", "3"] if name == "redis_sentinel_names" else []
+    partner += ["--open"] if name in ("host", "advertise") else []
     key = name.replace("_", "-")
     value = "********" if spec.secret else text
     assert shown(capsys, flag(name), text, *partner)[key] == {"value": value, "source": "flag", "from": flag(name)}
@@ -354,8 +356,8 @@ def test_a_file_without_settings_gets_a_warning(capsys, tmp_path):
 
 def test_mapped_addresses_may_be_a_list_in_the_file(capsys, tmp_path):
     (path := tmp_path / "node.toml").write_text('advertise = ["http=a:1", "peer=a:2", "gossip=a:3"]')
-    as_flag = shown(capsys, "--advertise", "http=a:1,peer=a:2,gossip=a:3")
-    assert shown(capsys, "--config", str(path))["advertise"]["value"] == as_flag["advertise"]["value"]
+    as_flag = shown(capsys, "--open", "--advertise", "http=a:1,peer=a:2,gossip=a:3")
+    assert shown(capsys, "--open", "--config", str(path))["advertise"]["value"] == as_flag["advertise"]["value"]
 
 
 # --- the state folder ---------------------------------------------------------------------------------

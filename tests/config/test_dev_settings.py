@@ -16,7 +16,7 @@ HARMLESS = """
     tokens tls_cert tls_key tls_mode allowed_hosts shutdown_delay drain_timeout redis redis_open redis_cluster_port
     redis_cluster redis_standalone redis_slot_map redis_sentinel_port redis_sentinel_names redis_scripts redis_deadline
     log_format log_level redis_hello_version tracking_max_age slowlog_threshold slowlog_size slowlog_length
-    otlp_endpoint
+    otlp_endpoint open published_at keep_databases
 """
 """A new setting fails the tests below until it is listed here, or fixed in `zephyr.cli.dev`."""
 OTHERS = [name for name in ("config", *SPECS) if name not in HARMLESS.split()]
@@ -50,10 +50,10 @@ def test_a_flag_of_a_real_node_is_refused(name):
 
 
 @pytest.mark.parametrize("flags", ["--host=::", "--host=0.0.0.0", "--advertise=cache", "--advertise=http=cache:80"])
-def test_only_the_ports_of_clients_leave_loopback_and_redis_only_on_request(flags):
-    with pytest.raises(ConfigError, match="--redis-open"):
-        settings_of(flags)
-    settings = settings_of(flags, "--redis-open")
+def test_only_the_ports_of_clients_leave_loopback_and_only_on_request(flags):
+    with pytest.raises(ConfigError, match="set --tokens, or --open"):
+        settings_of(flags, "--redis-open")
+    settings = settings_of(flags, "--open")
     assert [name for name in settings.listeners if settings.is_reachable(name)] == ["http", "redis"]
     assert settings.allowed_hosts == ("*",)
 

@@ -45,7 +45,7 @@ def test_a_variable_in_the_path_of_any_file_gets_a_warning_that_does_not_repeat_
 @pytest.mark.parametrize("name", [name.replace("_", "-") for name in REDIS_LISTENERS if name != "redis"])
 @pytest.mark.parametrize(("host", "own"), [("127.0.0.1", "0.0.0.0"), ("0.0.0.0", "127.0.0.1")])
 def test_a_redis_port_with_another_reach_than_its_sibling_gets_a_warning(name, host, own, capsys):
-    values, warning = doubted(capsys, "--redis-open", "--host", host, "--redis", f"{own}:6379", f"--{name}", "7000")
+    values, warning = doubted(capsys, "--open", "--host", host, "--redis", f"{own}:6379", f"--{name}", "7000")
     assert values[name] == f"{host}:7000"
     assert f"--{name}: a bare port uses --host, not the host in --redis, so it listens at {host}:7000" in warning
 
@@ -62,8 +62,8 @@ def test_a_redis_port_with_another_reach_than_its_sibling_gets_a_warning(name, h
         "--slowlog-threshold 0",
         "--redis 6379 --redis-cluster-port 7379",
         "--redis localhost:6379 --redis-cluster-port 7379",
-        "--redis-open --host :: --redis 0.0.0.0:6379 --redis-cluster-port 7379",
-        "--redis-open --redis 0.0.0.0:6379 --redis-cluster-port 127.0.0.1:7379",
+        "--open --host :: --redis 0.0.0.0:6379 --redis-cluster-port 7379",
+        "--open --redis 0.0.0.0:6379 --redis-cluster-port 127.0.0.1:7379",
     ],
 )
 def test_a_clear_setting_gets_no_warning(arguments, capsys):

@@ -55,6 +55,7 @@ def toml(tmp_path):
 
 @pytest.mark.parametrize(("name", "text"), [(name, text) for name in READ for text in READ[name]])
 def test_each_source_reads_the_same_spellings(name, text, capsys, monkeypatch, toml):
+    monkeypatch.setenv("ZEPHYR_OPEN", "on")
     results = [shown(capsys, flag(name), text), shown(capsys, toml(f"{name} = {json.dumps(text)}"))]
     monkeypatch.setenv(environment_variable(name), text + "\r")
     results.append(shown(capsys))

@@ -132,3 +132,12 @@ for directory in ("/opt/zephyr", "/etc", "/var", "/", "/tmp"):
 """
     output = await docker("exec", node.name, "/opt/zephyr/bin/python", "-c", attempt)
     assert output.split() == ["65532", "0000000000000000", "/tmp"]  # noqa: S108  # the container's own
+
+
+@pytest.mark.nightly
+async def test_a_web_page_cannot_reach_the_cluster_by_a_name_of_its_own(start_cluster):
+    cluster = await start_cluster(1)
+    [node] = await cluster.nodes()
+    for host, status in (("rebound.example", 421), ("localhost", 404), ("proxy:8080", 404)):
+        async with cluster.session.get(f"{node.url}/kv/absent", headers={"Host": host}) as response:
+            assert response.status == status, host

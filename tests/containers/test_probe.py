@@ -26,6 +26,7 @@ async def start_node(tmp_path):
             "--detach",
             "--no-healthcheck",
             "--read-only",
+            "--env=ZEPHYR_OPEN=on",
             f"--volume={tmp_path}/node:/node:ro",
         ]
         options += [f"--env={variable}" for variable in variables.split()]

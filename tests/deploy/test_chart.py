@@ -135,8 +135,13 @@ def test_persistence_gives_each_node_a_volume_for_its_state_folder():
     mounted = {"name": claim["metadata"]["name"], "mountPath": environment["ZEPHYR_STATE_DIR"]}
     assert mounted in pod_of(nodes)["containers"][0]["volumeMounts"]
     assert (claim["spec"]["storageClassName"], claim["spec"]["resources"]["requests"]["storage"]) == ("fast", "8Gi")
-    drain_timeout_s = parse_setting("drain_timeout", environment["ZEPHYR_DRAIN_TIMEOUT"])
-    assert pod_of(nodes)["terminationGracePeriodSeconds"] > drain_timeout_s
+
+
+@pytest.mark.parametrize(("values", "limit", "grace_s"), [("", None, 600), ("drainTimeoutSeconds: 55", "55s", 60)])
+def test_only_the_user_limits_the_time_of_a_stop(values, limit, grace_s):
+    nodes = render(values)["StatefulSet/zephyr"]
+    assert environment_of(nodes).get("ZEPHYR_DRAIN_TIMEOUT") == limit
+    assert pod_of(nodes)["terminationGracePeriodSeconds"] == grace_s
 
 
 @pytest.mark.parametrize(

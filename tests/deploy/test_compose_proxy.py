@@ -82,7 +82,7 @@ async def test_each_event_of_a_stream_passes_before_the_next_is_sent(tmp_path, k
         nodes.scripts["GET /changes?prefix="] = [streams.put]
         reader, writer = await asyncio.open_connection("127.0.0.1", nodes.port)
         with contextlib.closing(writer):
-            writer.write(b"GET /changes?prefix= HTTP/1.1\r\nHost: h\r\n\r\n")
+            writer.write(b"GET /changes?prefix= HTTP/1.1\r\nHost: localhost\r\n\r\n")
             stream = await streams.get()
             stream.write(b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\nConnection: close\r\n\r\n")
             for event in (b"data: %d\n\n" % number for number in range(3)):

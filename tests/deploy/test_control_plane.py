@@ -161,6 +161,24 @@ def test_tokens_are_added_and_revoked_without_a_restart(plane):
     roles = {"admin": "admin", "prometheus": "monitor", "reports": "read"}
     assert text["tokens"].splitlines() == [f"{name} {role} {text[name]}" for name, role in roles.items()]
     assert namespace.get("statefulsets/zephyr")["metadata"]["generation"] == 1
+    namespace.run("helm", "rollback", "zephyr", "1")
+    assert secrets_of(namespace)["tokens"] == after
+
+
+def environment_in(namespace):
+    [container] = namespace.get("statefulsets/zephyr")["spec"]["template"]["spec"]["containers"]
+    return {item["name"]: item.get("value") or item["valueFrom"] for item in container["env"]}
+
+
+def test_a_new_installation_spreads_over_machines_with_a_standalone_port_and_upgrades_keep_that(plane):
+    namespace = Namespace(plane)
+    for _ in ("install", "upgrade"):
+        namespace.run(*HELM)
+        found = environment_in(namespace)
+        assert (found["ZEPHYR_ZONE"]["fieldRef"]["fieldPath"], found["ZEPHYR_REDIS_STANDALONE"]) == (
+            "spec.nodeName",
+            "on",
+        )
 
 
 @pytest.fixture(scope="module")
@@ -219,6 +237,11 @@ def test_an_upgrade_changes_only_the_image_the_probes_and_new_settings_and_leave
     container["image"] = f"zephyrcache:{__version__}"
     after_join = [item["name"] for item in container["env"]].index("ZEPHYR_JOIN") + 1
     container["env"].insert(after_join, {"name": "ZEPHYR_JOIN_LISTS_ALL", "value": "on"})
+    after_port = [item["name"] for item in container["env"]].index("ZEPHYR_REDIS_CLUSTER_PORT") + 1
+    container["env"].insert(after_port, {"name": "ZEPHYR_REDIS_STANDALONE", "value": "off"})
+    if upgrade != "--reuse-values":
+        container["env"] = [item for item in container["env"] if item["name"] != "ZEPHYR_DRAIN_TIMEOUT"]
+        objects["StatefulSet/zephyr"]["spec"]["template"]["spec"]["terminationGracePeriodSeconds"] = 600
     defaults = yaml.safe_load((DEPLOY / "helm/values.yaml").read_text())
     for probe, path in (("startupProbe", "/healthz"), ("livenessProbe", "/healthz"), ("readinessProbe", "/readyz")):
         request = {"path": path, "port": "http", "scheme": "HTTPS"}

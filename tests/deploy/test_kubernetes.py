@@ -41,8 +41,17 @@ def test_the_manifest_and_the_chart_name_the_image_of_this_release():
     assert NODE["image"].partition(":")[2] == chart["appVersion"] == __version__
 
 
-def test_a_pod_is_killed_only_after_the_drain_time_out():
-    assert POD["terminationGracePeriodSeconds"] > parse_duration_s(SETTINGS["ZEPHYR_DRAIN_TIMEOUT"])
+def test_no_timer_cuts_a_handoff_short():
+    node = yaml.safe_load((Path(__file__).parents[2] / "deploy/docker-compose.yml").read_text())["services"]["node"]
+    assert POD["terminationGracePeriodSeconds"] == parse_duration_s(node["stop_grace_period"]) == 600
+    assert "ZEPHYR_DRAIN_TIMEOUT" not in SETTINGS | node["environment"]
+
+
+def test_a_policy_keeps_other_namespaces_from_the_open_ports():
+    policy = the("NetworkPolicy", "zephyr")["spec"]
+    assert SETTINGS["ZEPHYR_OPEN"] == "on"
+    assert policy["podSelector"] == the("StatefulSet")["spec"]["selector"]
+    assert {key for rule in policy["ingress"] for source in rule["from"] for key in source} == {"podSelector"}
 
 
 def test_the_ports_are_those_of_the_node():

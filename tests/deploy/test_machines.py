@@ -11,7 +11,6 @@ from cryptography import x509
 
 from tests.support.deploy.local_deployment import DEPLOY, CommandFailedError, Processes, handshake, run
 from tests.support.waiting import WAIT_MAX_S
-from zephyr.config import parse_duration_s
 
 pytestmark = pytest.mark.skipif(not shutil.which("openssl"), reason="openssl is not installed")
 
@@ -58,7 +57,8 @@ def test_a_directory_with_other_files_is_left_alone(tmp_path):
 
 
 def test_systemd_waits_for_the_drain():
-    assert int(assignments(UNIT)["TimeoutStopSec"]) > parse_duration_s(tomllib.loads(SETTINGS)["drain-timeout"])
+    assert assignments(UNIT)["TimeoutStopSec"] == "10min"
+    assert "drain-timeout" not in tomllib.loads(SETTINGS)
 
 
 def test_etcd_can_start_before_the_machine_has_its_address():

@@ -18,7 +18,9 @@ def nodes(tmp_path_factory):
 
 @pytest.fixture(scope="session")
 def cluster_nodes(tmp_path_factory):
-    with redis_nodes(tmp_path_factory.mktemp("cluster"), "--redis-cluster-port", "127.0.0.1:0") as started:
+    with redis_nodes(
+        tmp_path_factory.mktemp("cluster"), "--redis-cluster-port", "127.0.0.1:0", "--redis-standalone", "off"
+    ) as started:
         yield started
 
 

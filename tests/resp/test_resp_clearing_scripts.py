@@ -292,5 +292,5 @@ def test_its_listings_cover_the_whole_cluster_at_both_ports(tmp_path):
                         assert await client(clearing(script)) == len(names)
                         assert await writer("KEYS *") == [b"other"]
 
-    with three_nodes(tmp_path, "--redis-cluster-port", "127.0.0.1:0") as nodes:
+    with three_nodes(tmp_path, "--redis-cluster-port", "127.0.0.1:0", "--redis-standalone", "off") as nodes:
         asyncio.run(check(*[*nodes][:2]))

@@ -181,7 +181,7 @@ async def listed(ports):
 
 @pytest.mark.nightly
 async def test_a_client_that_got_its_map_while_a_node_was_away_lists_all_keys_after_further_restarts(tmp_path):
-    flags = ("--redis-cluster-port", "127.0.0.1:0", "--redis-slot-map", "compact")
+    flags = ("--redis-cluster-port", "127.0.0.1:0", "--redis-standalone", "off", "--redis-slot-map", "compact")
     flags += ("--state-dir", str(tmp_path / "state"), "--restart-grace", NEVER, "--shutdown-delay", "0s")
     with three_nodes(tmp_path, *flags) as nodes:
         first, second, last = nodes

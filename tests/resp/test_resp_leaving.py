@@ -208,7 +208,7 @@ def refuse(problem):
 
 @pytest.mark.parametrize("problem", [None, errors.NOT_READY, errors.OVERLOADED, errors.DEADLINE_PASSED])
 async def test_a_client_gets_the_slot_map_or_the_end_of_its_connection(monkeypatch, problem):
-    async with serving(redis_cluster_port="127.0.0.1:0") as served:
+    async with serving(redis_cluster_port="127.0.0.1:0", redis_standalone="off") as served:
         served.api.topology = None
         redis = await served.connect()
         assert (await redis("MULTI", "CLUSTER SLOTS", "EXEC"))[2][0].startswith("-CLUSTERDOWN")

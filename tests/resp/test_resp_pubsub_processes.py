@@ -38,7 +38,7 @@ STEPS = [
 
 @pytest.fixture
 def nodes(tmp_path):
-    with three_nodes(tmp_path, "--redis-cluster-port", "127.0.0.1:0") as started:
+    with three_nodes(tmp_path, "--redis-cluster-port", "127.0.0.1:0", "--redis-standalone", "off") as started:
         yield started
 
 

@@ -26,14 +26,6 @@ def test_the_port_can_be_turned_off(text):
     assert "redis" not in settings(redis=text).listeners
 
 
-@pytest.mark.parametrize("texts", [{"redis": "0.0.0.0:6379"}, {"redis": "6379", "host": "::"}])
-def test_a_port_beyond_loopback_must_be_locked_or_declared_open(texts):
-    with pytest.raises(ConfigError, match="set --tokens, or --redis-open"):
-        settings(**texts)
-    assert settings(**texts, redis_open="true").redis
-    assert settings(**texts, tokens="tokens", gossip_keyring="keys").redis
-
-
 def test_the_manual_names_every_command():
     named = re.findall(rb"[A-Z][-_A-Z]*", (Path(__file__).parents[2] / "docs/redis-reference.md").read_bytes())
     assert {word.upper() for name, spec in TABLE.items() for word in (name, *spec.subcommands)} - {*named} == {b"HELP"}
@@ -43,15 +35,13 @@ def test_settings_that_cannot_work_are_refused():
     with pytest.raises(ConfigError, match="--redis-standalone and --redis-cluster: set at most one"):
         settings(redis="6379", redis_cluster="on", redis_standalone="on")
     with pytest.raises(ConfigError, match="needs a port in --redis"):
-        settings(redis_cluster="yes")
+        settings(redis_cluster="yes", redis_standalone="off")
     with pytest.raises(ConfigError, match="3 from --http and --redis on"):
         members_of(settings(redis="8082", processes="2"))
     with pytest.raises(ConfigError, match="--redis-cluster-port: it needs a port in --redis"):
         settings(redis_cluster_port="7379")
     with pytest.raises(ConfigError, match="a different port from --redis"):
         settings(redis="6379", redis_cluster_port="6379")
-    with pytest.raises(ConfigError, match="--redis-cluster-port: other machines can reach"):
-        settings(redis="6379", redis_cluster_port="0.0.0.0:7379")
     with pytest.raises(ConfigError, match="--redis-cluster-port on"):
         members_of(settings(redis="6379", redis_cluster_port="6380", processes="2"))
 
@@ -84,8 +74,7 @@ async def test_a_standalone_port_that_others_cannot_reach_is_not_announced():
         ({"redis": "off"}, "--redis-sentinel-port: it needs a port in --redis"),
         ({"redis": "26379"}, "a different port from --redis$"),
         ({"redis_cluster_port": "26379"}, "a different port from --redis-cluster-port"),
-        ({"redis_cluster": "on"}, "it needs a standalone --redis"),
-        ({"redis_sentinel_port": "0.0.0.0:26379"}, "--redis-sentinel-port: other machines can reach"),
+        ({"redis_cluster": "on", "redis_standalone": "off"}, "it needs a standalone --redis"),
         ({"redis_sentinel_port": "off", "redis_sentinel_names": "a"}, "it needs a port in --redis-sentinel-port"),
         ({"redis_sentinel_names": "a=b"}, "is not a list of up to 16 names"),
         ({"redis_sentinel_names": ",".join(map(str, range(17)))}, "is not a list of up to 16 names"),

@@ -13,7 +13,7 @@ from zephyr.api.resp.cluster.topology import Topology
 from zephyr.config import MEMBERS_MAX, SLOTS, parse_address
 from zephyr.ring.slots import key_slot
 
-COMPACT = ("--redis-cluster-port", "127.0.0.1:0", "--redis-slot-map", "compact")
+COMPACT = ("--redis-cluster-port", "127.0.0.1:0", "--redis-standalone", "off", "--redis-slot-map", "compact")
 
 
 @pytest.mark.parametrize(

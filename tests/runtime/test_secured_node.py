@@ -68,10 +68,31 @@ def test_all_processes_are_locked_and_local_commands_need_no_credentials(tmp_pat
 
 @pytest.mark.nightly
 def test_a_reachable_node_warns_without_tokens_and_does_not_start_with_tokens_alone(tmp_path):
-    reachable = ["--http", "0.0.0.0:0", "--peer", "0.0.0.0:0", "--advertise", "127.0.0.1"]
+    reachable = ["--open", "--http", "0.0.0.0:0", "--peer", "0.0.0.0:0", "--advertise", "127.0.0.1"]
     with node(*reachable) as process:
         for missing in ("there is no --tokens", "there is no --gossip-keyring"):
             block_until(lambda missing=missing: missing in process.log.text(), missing)
     with node(*reachable, *ClientSecrets(tmp_path).token_flags) as process:
         assert process.wait(WAIT_MAX_S) == 64
         assert "lock it with --gossip-keyring" in process.log.text()
+
+
+@pytest.mark.nightly(but=["typo"])
+@pytest.mark.parametrize("mistake", ["typo", "empty"])
+def test_a_removed_token_stops_working_although_the_file_is_invalid(tmp_path, mistake):
+    files = ClientSecrets(tmp_path)
+    with node(*files.token_flags) as process:
+
+        def ask(role, path="/kv/absent"):
+            with Client(process.http, token=SECRETS[role]) as client:
+                return client.request("GET", path)
+
+        block_until(lambda: main(["health", "--ready", "--etcd=none", "--http", process.http, *files.token_flags]) == 0)
+        assert ask("write").status == 404
+        files.tokens.write_text(f"a raed {SECRETS['read']}\nb admin {SECRETS['admin']}\n" if mistake == "typo" else "")
+        block_until(lambda: ask("write").status == 401)
+        assert (ask("read").status, ask("admin").status) == (401, 404 if mistake == "typo" else 401)
+        if mistake == "typo":
+            block_until(lambda: b"token-file-invalid" in ask("admin", "/cluster/health").body)
+        files.write_tokens(*SECRETS.items())
+        block_until(lambda: ask("write").status == 404)

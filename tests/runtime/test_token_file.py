@@ -3,11 +3,10 @@
 import pytest
 
 from zephyr.cli import main
-from zephyr.config import Settings, parse_setting, validated
+from zephyr.config import Settings, parse_setting
 from zephyr.errors import ConfigError
-from zephyr.protocol.tokens import TOKENS_MAX, Role, TokenLine, parse_tokens
-from zephyr.runtime.client_security import exposures, open_tokens
-from zephyr.runtime.cluster_keys import read_keyring
+from zephyr.protocol.tokens import TOKENS_MAX, Role, TokenLine, parse_tokens, valid_tokens
+from zephyr.runtime.client_security import open_tokens
 
 SECRET = "s3cr3t/0123+456#789="  # noqa: S105
 KEY = "A" * 43 + "="
@@ -82,29 +81,19 @@ def test_a_mistake_leaves_the_file_as_it_is(tmp_path, words, content):
     assert (tmp_path / "file").read_text() == content
 
 
-@pytest.mark.parametrize("reachable", [{"host": "0.0.0.0"}, {"advertise": "cache.test"}, {"peer": "10.0.0.1:1"}])
-def test_tokens_need_a_locked_peer_port_if_others_can_reach_it(tmp_path, reachable):
-    def keyring(text, **values):
-        (tmp_path / "keys").write_text(text)
-        path = str(tmp_path / "keys") if text else ""
-        return read_keyring(validated(Settings(id="n1", tokens="tokens", gossip_keyring=path, **values)))
-
-    for text in ("", f"{KEY}\nplaintext"):
-        keyring(text, http="0.0.0.0:1")
-        with pytest.raises(ConfigError, match="bypass"):
-            keyring(text, **reachable)
-    assert keyring(KEY, **reachable)
-
-
 @pytest.mark.parametrize(
-    ("values", "missing"),
+    ("text", "kept"),
     [
-        ({}, []),
-        ({"host": "0.0.0.0"}, ["--tokens", "keyring"]),
-        ({"redis": "0.0.0.0:1", "redis_open": "on"}, ["--tokens"]),
-        ({"http": "0.0.0.0:1", "tokens": "t"}, ["--tls-cert"]),
-        ({"http": "0.0.0.0:1", "tokens": "t", "tls_cert": "c", "tls_key": "k"}, []),
+        ("", []),
+        ("app read {0}\nann admn {0}x", [("app", Role.READ)]),
+        ("app admin {0}\nann read {0}", [("ann", Role.READ)]),
+        ("app read {0} extra", []),
     ],
 )
-def test_a_node_that_others_can_reach_says_what_is_missing(values, missing):
-    assert [line.split()[-1] for line in exposures(validated(Settings(id="n1", **values)), "no keyring")] == missing
+def test_of_an_invalid_file_only_the_valid_lines_count(text, kept):
+    assert [(line.name, line.role) for line in valid_tokens(text.format(SECRET).encode())] == kept
+
+
+def test_a_file_that_is_no_text_has_no_valid_part():
+    with pytest.raises(ConfigError):
+        valid_tokens(bytes(range(128, 256)))

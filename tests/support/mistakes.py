@@ -60,6 +60,7 @@ MISTAKES = [
     Mistake("cluster", "prod", "leads", "one-seed"),
     Mistake("cluster", "prod", "leads", "etcd-and-seeds"),
     Mistake("cluster", "prod", "alone"),
+    Mistake("published_at", "192.0.2.1", "refused", also=(("http", "0.0.0.0:0"),)),
     Mistake("host", "192.0.2.1", "refused", also=(("http", "0"),)),
     Mistake("http", "{n1.http}", "refused"),
     Mistake("gossip", "{n1.gossip}", "refused"),
@@ -141,7 +142,7 @@ OWN = {
     "describes this node's machine, or its share of the keys": ("processes", "memory", "weight", "zone"),
     "decides only how this node stores what it is given": ("eviction", "compression", "packed_max", "hint_window"),
     "decides only what this node does with its own clients": (
-        "request_timeout", "connections_max", "idle_timeout", "tls_mode", "allowed_hosts", "redis_open",
+        "request_timeout", "connections_max", "idle_timeout", "tls_mode", "allowed_hosts", "redis_open", "open",
         "redis_cluster", "redis_standalone", "redis_deadline", "redis_hello_version", "tracking_max_age",
     ),
     "is a wait or a choice that no other node relies on": (

@@ -12,6 +12,7 @@ from click.core import ParameterSource
 
 from zephyr.cli.client import ask, document_of, quoted
 from zephyr.cli.output import CliError
+from zephyr.config import DATABASES
 from zephyr.system.clock import monotonic_s
 
 SEARCH_MAX_S = 2.0
@@ -30,8 +31,6 @@ def hint_at_other_databases(key: bytes, explained: Mapping[str, Any], urls: Sequ
     """Name the other databases that have a key, if the default one has not. A failure only shortens the search."""
     if is_database_chosen() or _has_value(explained):
         return
-    from zephyr.protocol.key_types import DATABASES  # noqa: PLC0415  # slow
-
     deadline_s, found, database = monotonic_s() + SEARCH_MAX_S, [], 1
     while database < DATABASES and monotonic_s() < deadline_s:
         try:

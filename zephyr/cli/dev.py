@@ -15,7 +15,7 @@ import click
 
 from zephyr.cli.lists import DEFERRED_WARNINGS
 from zephyr.cli.setting_groups import SettingsCommand, settings_by_topic
-from zephyr.cli.settings import node_settings, setting_options, source_of
+from zephyr.cli.settings import node_settings, setting_options
 from zephyr.config import CLUSTER_OF_DEV_NODE, LOOPBACK, Settings, environment_variable
 from zephyr.system.cgroup import default_memory_bytes
 from zephyr.text.address_settings import REDIS_PORT
@@ -24,8 +24,6 @@ CLUSTER = f"dev-alone-{os.urandom(6).hex()}"
 """Gossip and peers refuse a node of another cluster, and `--cluster` refuses this name. So no node can join."""
 assert CLUSTER_OF_DEV_NODE.fullmatch(CLUSTER)
 MEMORY_BYTES = 128 << 20
-LOCAL_HOSTS = ("localhost", "host.docker.internal", "host.containers.internal")
-"""The names by which this machine and its containers reach loopback. No public DNS can rebind those under .internal."""
 _DEFAULTS = {
     "id": "dev", "etcd": "none", "peer": f"{LOOPBACK}:0", "gossip": f"{LOOPBACK}:0", "replicas": "1",
     "redis": str(REDIS_PORT), "shutdown_delay": "0s", "log_level": "warning",
@@ -62,8 +60,6 @@ class DevCommand(SettingsCommand):
             if option.name == "memory":
                 option.default = lambda: str(min(MEMORY_BYTES, default_memory_bytes()))
                 option.show_default = f"{MEMORY_BYTES >> 20}MiB, or less in a small container"
-            if option.name == "allowed_hosts":
-                option.show_default = "localhost and a container's names for its host, or * beyond loopback"
 
 
 @click.command(cls=DevCommand)
@@ -121,7 +117,4 @@ def dev_settings(context: click.Context) -> Settings:
         context.meta.setdefault(DEFERRED_WARNINGS, []).append(
             f"this node runs alone, so it ignores {', '.join(ignored)}"
         )
-    settings = replace(node_settings(context), cluster=CLUSTER)
-    if source_of(context, "allowed_hosts")[0] == "default" and not settings.is_reachable("http"):
-        return replace(settings, allowed_hosts=LOCAL_HOSTS)  # A browser runs on this machine too.
-    return settings
+    return replace(node_settings(context), cluster=CLUSTER)

@@ -43,8 +43,8 @@ HEAL_MAX_S = 30.0
 """Longest wait until a killed node has left every ring: 10 s for its lease, and the rest for a busy machine."""
 STOP_MAX_S = 5.0
 """Longest wait for nodes to leave after SIGTERM. Nodes that still run are then killed."""
-SAVE_MAX_S = 60.0
-"""Replaces `STOP_MAX_S` for nodes with state folders. It exceeds their `--drain-timeout`."""
+SAVE_MAX_S = 600.0
+"""Replaces `STOP_MAX_S` for nodes with state folders. They exit as soon as they have saved, or saving has stalled."""
 TOUR_MAX_S = 180.0
 """Longest tour. A longer one has failed."""
 WATCH_S = 0.2

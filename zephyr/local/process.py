@@ -46,6 +46,8 @@ class NodeProcess:
     """The same for Sentinel's clients."""
     shutdown_delay: str = "0s"
     """No load balancer uses this node, so it needs none. Empty leaves out the flag, which the prototype lacks."""
+    is_open: bool = False
+    """Whether it may listen beyond loopback without secrets. A variable says so, which earlier releases ignore."""
     arguments: tuple[str, ...] = ()
     """Those of the latest start."""
     launch: ClassVar[Any] = staticmethod(launch)
@@ -65,6 +67,7 @@ class NodeProcess:
         """Start the process. A second start uses the same addresses."""
         # The shell's ZEPHYR_ variables are left out, because they may belong to another cluster.
         environment = {name: value for name, value in os.environ.items() if not name.startswith("ZEPHYR_")}
+        environment |= {"ZEPHYR_OPEN": "on"} if self.is_open else {}
         self.arguments = arguments
         self.process = self.launch(self.command(*arguments), environment, self.log)
 

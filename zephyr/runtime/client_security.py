@@ -1,4 +1,4 @@
-"""Loads and reloads `--tokens`, `--tls-cert` and `--tls-key`, and reports which ports remain unprotected."""
+"""Loads and reloads `--tokens`, `--tls-cert` and `--tls-key`, and reports their state."""
 
 import asyncio
 import hashlib
@@ -12,10 +12,11 @@ from zephyr.api.server import HttpApi
 from zephyr.api.tls import ServerTls, TlsCertificate, parse_certificate
 from zephyr.config import Settings
 from zephyr.documents.info import SecurityState
+from zephyr.documents.notices import notice
 from zephyr.errors import ConfigError
-from zephyr.protocol.tokens import TokenLine, parse_tokens
+from zephyr.exposure import exposures
+from zephyr.protocol.tokens import TokenLine, parse_tokens, valid_tokens
 from zephyr.system.watched_files import WatchedFiles
-from zephyr.text.address_settings import REDIS_LISTENERS
 
 CHECKSUM_ROUNDS = 50_000
 """Any role can read the checksum of the tokens, so it must be no cheaper way to test a guess than a login is."""
@@ -69,7 +70,8 @@ class ClientSecurity:
     def status(self, peer_plaintext: str) -> SecurityState:
         """Return the field `security` of `/info`. `peer_plaintext` is as in `exposures`."""
         certificate = self._certificate.value if self._certificate else None
-        notices = [f"{file.problem}; the earlier content stays in use" for file in self._files if file.problem]
+        unused = [file for file in self._files if file.problem and not file.is_used_in_part]
+        notices = [f"{file.problem}; the earlier content stays in use" for file in unused]
         if certificate is not None and is_expired(certificate):
             notices.append(f"the TLS certificate expired on {expiry_text(certificate)}")
         elif certificate is not None and (problem := chain_problem(certificate)):
@@ -83,6 +85,13 @@ class ClientSecurity:
             "exposures": exposures(self._settings, peer_plaintext),
             "notices": notices,
         }
+
+    def notices(self) -> list[str]:
+        """Return why tokens have stopped working, if the file is invalid."""
+        file = self._tokens
+        if file is None or not file.is_used_in_part:
+            return []
+        return [notice("token-file-invalid", f"{file.problem}; tokens that still work: {len(file.value)}")]
 
     def tokens_checksum(self) -> str:
         """Return 16 bits that show whether two nodes have the same tokens. They are too few to identify a secret."""
@@ -102,24 +111,11 @@ class ClientSecurity:
         }
 
 
-def exposures(settings: Settings, peer_plaintext: str) -> list[str]:
-    """Describe each unprotected access. `peer_plaintext` is why the cluster ports accept plaintext, if they do."""
-    found = []
-    if settings.is_reachable("http", *REDIS_LISTENERS):
-        if not settings.tokens:
-            found.append("anyone who reaches a client port can read and change all data: there is no --tokens")
-        elif not settings.tls_cert:
-            found.append("tokens and values cross the network in clear text: there is no --tls-cert")
-    if peer_plaintext and settings.is_reachable("peer", "gossip"):
-        found.append(f"anyone who reaches the cluster ports can act as a member: {peer_plaintext}")
-    return found
-
-
 def open_tokens(settings: Settings) -> WatchedFiles[list[TokenLine]] | None:
     """Read `--tokens`, if it is set. Raises ConfigError."""
     if not settings.tokens:
         return None
-    file = WatchedFiles("--tokens", [settings.tokens], parse_tokens)
+    file = WatchedFiles("--tokens", [settings.tokens], parse_tokens, valid_tokens)
     if not file.value:
         raise ConfigError(f"--tokens: {settings.tokens} holds no token; add one with `zephyr token new`")
     return file

@@ -29,6 +29,7 @@ from zephyr.documents.peers import passed_on
 from zephyr.errors import ConfigError
 from zephyr.etcd.reasons import next_step
 from zephyr.etcd.trial import EtcdTrial, try_etcd
+from zephyr.exposure import check_exposure, exposures
 from zephyr.gossip.udp import RECEIVE_BUFFER_BYTES
 from zephyr.installation import HAS_LUA, IS_COMPILED, LUA_ADVICE
 from zephyr.membership.old_clusters import NEXT_STEP, too_old
@@ -36,7 +37,6 @@ from zephyr.protocol.model import Member
 from zephyr.runtime.client_security import (
     chain_problem,
     expiry_text,
-    exposures,
     is_expired,
     open_certificate,
     open_tokens,
@@ -262,6 +262,11 @@ def _tls(settings: Settings) -> Iterator[Finding]:
 
 
 def _exposure(settings: Settings) -> Iterator[Finding]:
+    try:
+        check_exposure(settings)
+    except ConfigError as error:
+        yield Finding("security", "failed", str(error), "the node would not start: see docs/security.md")
+        return
     for exposure in exposures(settings, "" if settings.gossip_keyring else "there is no --gossip-keyring"):
         yield Finding("security", "warning", exposure, "set it, unless the network is trusted: see docs/security.md")
 

@@ -9,10 +9,10 @@ from functools import partial
 
 import structlog
 
-from zephyr.config import Settings
+from zephyr.config import STALL_MAX_S, Settings
 from zephyr.protocol.events import KeepRing
 from zephyr.protocol.limits import RING_RECORD_BYTES_MAX
-from zephyr.runtime.state_disk import RELEASE_MAX_S, STALL_MAX_S
+from zephyr.runtime.state_disk import RELEASE_MAX_S
 from zephyr.system.errors import error_name
 from zephyr.system.state_folder import RingFile
 from zephyr.system.tasks import in_thread

@@ -87,10 +87,17 @@ def parse_host(text: str) -> str:
     return host
 
 
+DOTLESS_NAMES = "*."
+"""The pattern for all names without a dot, such as those of Docker's services and containers."""
+
+
 def parse_host_patterns(text: str) -> tuple[str, ...]:
     """Return lower-case names, `*.NAME` for all names below one, or `*` for all. Django's `.NAME` gives both forms."""
     patterns: list[str] = []
     for item in [] if is_word(text, *_OFF_WORDS) else dict.fromkeys(split_list(text.lower())):
+        if item == DOTLESS_NAMES:
+            patterns.append(item)
+            continue
         name = item if item == "*" else parse_typed_address(item.removeprefix("*.").removeprefix(".")).host
         if not (name := name.removesuffix(".").encode("idna").decode()):
             raise ValueError(text)

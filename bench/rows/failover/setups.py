@@ -61,7 +61,7 @@ def django_behind_haproxy(folder: Path) -> Setup:
 @contextlib.contextmanager
 def cluster_client(folder: Path) -> Setup:
     """Run a cluster client with its default settings. The one node that it was given is killed."""
-    with redis_nodes(folder, "--redis-cluster-port", "127.0.0.1:0") as nodes:
+    with redis_nodes(folder, "--redis-cluster-port", "127.0.0.1:0", "--redis-standalone", "off") as nodes:
         port = next(iter(nodes))
         with redis.RedisCluster("127.0.0.1", port, decode_responses=True) as client:
             yield ClusterStore(client), nodes[port].kill

@@ -170,6 +170,16 @@ groups:
             {{ $labels.instance }} evicts all of its entries within {{ $value | humanizeDuration }}, and most reads
             find nothing.
           runbook_url: docs/runbook.md#zephyrmemoryfartoosmall
+      - alert: ZephyrKeptDatabasesLarge
+        expr: zephyr_store_kept_bytes / zephyr_store_bytes_max > 0.5
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: The kept databases are outgrowing their share of the memory
+          description: >-
+            They take {{ $value | humanizePercentage }} of the memory of {{ $labels.instance }}. Beyond 75%, their
+            entries are evicted too.
+          runbook_url: docs/runbook.md#zephyrkeptdatabaseslarge
 
   - name: zephyr-membership
     rules:
@@ -321,7 +331,7 @@ groups:
         annotations:
           summary: A file of tokens, keys or certificates is invalid
           description: >-
-            {{ $labels.instance }} still uses its earlier content, and would not start again.
+            {{ $labels.instance }} uses its valid tokens or its earlier content, and would not start again.
           runbook_url: docs/runbook.md#zephyrsecretfileunusable
       - alert: ZephyrStateFolderUnusable
         expr: zephyr_state_folder_unusable > 0

@@ -13,16 +13,11 @@ leave open stays as it is installed.
 */}}
 {{- define "zephyr.redis" -}}
 {{- $values := .Values.redis -}}
-{{- $installed := dict -}}
-{{- range lookup "apps/v1" "StatefulSet" .Release.Namespace (include "zephyr.name" .) | dig "spec" "template" "spec" "containers" list -}}
-  {{- range .env -}}
-    {{- $_ := set $installed .name (.value | default .valueFrom) -}}
-  {{- end -}}
-{{- end -}}
+{{- $installed := include "zephyr.installedEnvironment" . | fromJson -}}
 {{- $hadRedis := hasKey $installed "ZEPHYR_REDIS" -}}
 {{- $hadPort := hasKey $installed "ZEPHYR_REDIS_CLUSTER_PORT" -}}
 {{- $hadLegacy := include "zephyr.isOn" (get $installed "ZEPHYR_REDIS_CLUSTER") -}}
-{{- $wasStandalone := or (include "zephyr.isOn" (get $installed "ZEPHYR_REDIS_STANDALONE")) (and $hadRedis (not $hadPort) (not $hadLegacy)) -}}
+{{- $wasStandalone := or (include "zephyr.isOn" (get $installed "ZEPHYR_REDIS_STANDALONE")) (and (not $hadPort) (not $hadLegacy)) -}}
 
 {{- $legacy := "" -}}
 {{- range $key, $value := .Values.settings -}}

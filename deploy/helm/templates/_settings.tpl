@@ -1,10 +1,45 @@
+{{/* The variables of the installed nodes, each as a text or a valueFrom. Empty in a new installation. */}}
+{{- define "zephyr.installedEnvironment" -}}
+{{- $installed := dict -}}
+{{- range lookup "apps/v1" "StatefulSet" .Release.Namespace (include "zephyr.name" .) | dig "spec" "template" "spec" "containers" list -}}
+  {{- range .env -}}
+    {{- $_ := set $installed .name (.value | default .valueFrom) -}}
+  {{- end -}}
+{{- end -}}
+{{ toJson $installed }}
+{{- end -}}
+
+{{/* A change moves most keys, so what the values leave open stays as it is installed. A zone of the user's own wins. */}}
+{{- define "zephyr.failureDomain" -}}
+{{- $installed := include "zephyr.installedEnvironment" . | fromJson -}}
+{{- $source := toJson (get $installed "ZEPHYR_ZONE") -}}
+{{- $hasOwn := false -}}
+{{- range $key, $value := .Values.settings -}}
+  {{- $hasOwn = or $hasOwn (and (eq (kebabcase $key) "zone") (not (kindIs "invalid" $value))) -}}
+{{- end -}}
+{{- range .Values.extraEnv -}}
+  {{- $hasOwn = or $hasOwn (eq .name "ZEPHYR_ZONE") -}}
+{{- end -}}
+{{- if .Values.failureDomain -}}
+{{ .Values.failureDomain }}
+{{- else if $hasOwn -}}
+none
+{{- else if or (not $installed) (contains "spec.nodeName" $source) -}}
+machine
+{{- else -}}
+{{ contains "topology.kubernetes.io/zone" $source | ternary "zone" "none" }}
+{{- end -}}
+{{- end -}}
+
 {{/* The settings that follow from the chart's values: each is a text or a valueFrom. */}}
 {{- define "zephyr.settings" -}}
 {{- $name := include "zephyr.name" . -}}
 {{- $etcd := .Values.etcd -}}
 cluster: {{ include "zephyr.cluster" . | quote }}
 join: dns:{{ $name }}-nodes:7946
-drain-timeout: {{ .Values.drainTimeoutSeconds }}s
+{{- with .Values.drainTimeoutSeconds }}
+drain-timeout: {{ . }}s
+{{- end }}
 {{- if (.Values.persistence).enabled }}
 state-dir: /var/lib/zephyr
 {{- end }}
@@ -19,9 +54,7 @@ redis: "6379"
 {{- $redis := include "zephyr.redis" . | fromJson }}
 {{- if $redis.cluster }}
 redis-cluster-port: "7379"
-{{- end }}
-{{- if $redis.standalone }}
-redis-standalone: "on"
+redis-standalone: {{ $redis.standalone | ternary "on" "off" | quote }}
 {{- end }}
 {{- if $redis.sentinel }}
 redis-sentinel-port: "26379"
@@ -30,9 +63,9 @@ redis-sentinel-names: {{ toJson . }}
 {{- end }}
 {{- end }}
 {{- end }}
-{{- if eq .Values.failureDomain "zone" }}
+{{- if eq (include "zephyr.failureDomain" .) "zone" }}
 zone: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
-{{- else if eq .Values.failureDomain "machine" }}
+{{- else if eq (include "zephyr.failureDomain" .) "machine" }}
 zone: {fieldRef: {fieldPath: spec.nodeName}}
 {{- end }}
 etcd: {{ $etcd.endpoints | default (printf "%s-etcd:2379" $name) | toJson }}
@@ -51,7 +84,7 @@ etcd-password: {secretKeyRef: {name: {{ quote . }}, key: password}}
 
 {{- define "zephyr.environment" -}}
 {{- $settings := include "zephyr.settings" . | fromYaml -}}
-{{- $reserved := list "id" "http" "peer" "gossip" "redis" "redis-cluster-port" "redis-standalone" "redis-sentinel-port" "redis-sentinel-names" "processes" "state-dir" -}}
+{{- $reserved := list "id" "http" "peer" "gossip" "redis" "redis-cluster-port" "redis-standalone" "redis-sentinel-port" "redis-sentinel-names" "processes" "state-dir" "drain-timeout" -}}
 {{- range $key, $value := .Values.settings -}}
   {{- $setting := kebabcase $key -}}
   {{- if or (hasKey $settings $setting) (has $setting $reserved) -}}

@@ -8,7 +8,7 @@ persistence.size ({{ $size }}) is below the memory limit ({{ include "zephyr.tex
 {{- end -}}
 
 {{- define "zephyr.zoneWarning" -}}
-{{- if and (eq .Values.failureDomain "zone") (semverCompare "<1.35.0-0" .Capabilities.KubeVersion.Version) -}}
+{{- if and (eq (include "zephyr.failureDomain" .) "zone") (semverCompare "<1.35.0-0" .Capabilities.KubeVersion.Version) -}}
 failureDomain: Kubernetes {{ .Capabilities.KubeVersion.Version }} does not tell pods their zone by default, so all replicas of a key may be in one zone. Use `machine`, or Kubernetes 1.35 or later.
 {{- end -}}
 {{- end -}}

@@ -28,7 +28,7 @@ spec:
       {{- end }}
     spec:
       {{- include "zephyr.pod" . | nindent 6 }}
-      terminationGracePeriodSeconds: {{ add .Values.drainTimeoutSeconds 5 }}
+      terminationGracePeriodSeconds: {{ with .Values.drainTimeoutSeconds }}{{ add . 5 }}{{ else }}600{{ end }}
       {{- include "zephyr.placement" . | nindent 6 }}
       containers:
         - name: node

@@ -197,7 +197,7 @@ ELSEWHERE = ["--host", "127.0.0.9", "--http", "8080", "--peer", "7846", "--gossi
     ],
 )
 def test_a_node_with_an_unusable_setting_says_so_in_one_line_and_exits_with_64(tmp_path, arguments, keyring, says):
-    command = ["node", "--id", "n1", "--etcd", "none"]
+    command = ["node", "--id", "n1", "--etcd", "none", "--open"]
     for port in ("--http", "--peer", "--gossip"):
         command += [port, "127.0.0.1:0"]
     if keyring is not None:

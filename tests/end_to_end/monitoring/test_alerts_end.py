@@ -339,3 +339,15 @@ async def test_the_alerts_about_files_and_limits_end(watched, tmp_path):
     await alerts.fires("CertificateExpires", "--etcd-cert is valid only until")
     issue(days=30)
     await alerts.ends("CertificateExpires", "--etcd-cert is valid only until")
+
+
+@pytest.mark.nightly
+async def test_the_alert_about_kept_databases_ends(watched):
+    cluster, alerts = await watched(1, "--keep-databases", "2", "--memory", "16MiB", "--value-max", "1MiB", etcd=False)
+    [node] = cluster.nodes
+    for number in range(160):
+        await cluster.request(node, "PUT", f"/kv/{number}?database=2", incompressible(60_000))
+    await alerts.fires("KeptDatabasesLarge", "kept databases")
+    for number in range(160):
+        await cluster.request(node, "DELETE", f"/kv/{number}?database=2")
+    await alerts.ends("KeptDatabasesLarge", "kept databases")

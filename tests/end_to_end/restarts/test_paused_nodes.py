@@ -19,7 +19,7 @@ PAUSE_S = 2.5
 
 
 def request(method: str, target: str, body: bytes = b"") -> bytes:
-    return f"{method} {target} HTTP/1.1\r\nHost: h\r\nContent-Length: {len(body)}\r\n\r\n".encode() + body
+    return f"{method} {target} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {len(body)}\r\n\r\n".encode() + body
 
 
 class Wire:

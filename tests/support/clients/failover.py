@@ -245,7 +245,7 @@ async def open_site(folder, *flags, pause_ms, ports=None):
     async with contextlib.AsyncExitStack() as stack:
         network = stack.enter_context(Network(4))
         nodes = [namespaced(network, number, folder) for number in range(4)]
-        cluster = LocalCluster(nodes, "--shutdown-delay", "2s", "--redis-open", *flags, etcd=ReachableEtcd(network))
+        cluster = LocalCluster(nodes, "--shutdown-delay", "2s", *flags, etcd=ReachableEtcd(network))
         stack.push_async_callback(cluster.close)
         await cluster.start_etcd()
         site = FailoverDeployment(folder, network, cluster, stack, ports=ports or {}, pause_ms=pause_ms)

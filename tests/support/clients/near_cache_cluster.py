@@ -22,5 +22,5 @@ def open_cluster(folder):
     nodes = loopback_nodes(3, folder, has_redis=True)
     for node in nodes:
         node.redis_cluster = free_address()
-    flags = ["--redis-hello-version", "7.4", "--redis-standalone", "--tracking-max-age", NEVER]
+    flags = ["--redis-hello-version", "7.4", "--tracking-max-age", NEVER]
     return LocalCluster(nodes, *flags, etcd=EmbeddedEtcd())

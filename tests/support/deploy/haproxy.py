@@ -92,7 +92,7 @@ class ProxiedNodes(Proxy):
         self.scripts[request] = list(script)
         reader, writer = await asyncio.open_connection("127.0.0.1", self.port)
         with contextlib.closing(writer):
-            writer.write(f"{request} HTTP/1.1\r\nHost: h\r\nConnection: close\r\n".encode())
+            writer.write(f"{request} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n".encode())
             await rest(writer)
             head, _, body = (await asyncio.wait_for(reader.read(), WAIT_MAX_S)).partition(b"\r\n\r\n")
         return int(head.split()[1]) if head else None, body

@@ -2,7 +2,7 @@
 
 from tests.support.resp.wire import ask
 
-CLUSTER_PORT = ("--redis-cluster-port", "127.0.0.1:0", "--shutdown-delay", "2s")
+CLUSTER_PORT = ("--redis-cluster-port", "127.0.0.1:0", "--redis-standalone", "off", "--shutdown-delay", "2s")
 
 
 async def owners_at(port):

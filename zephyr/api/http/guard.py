@@ -13,6 +13,7 @@ from zephyr.api.admission.controller import Caller
 from zephyr.api.errors import shown
 from zephyr.api.http.roles import PROBE_PATHS
 from zephyr.config import Settings
+from zephyr.text.address_settings import DOTLESS_NAMES
 
 HOSTS_REMEMBERED: Final = 32
 
@@ -51,7 +52,8 @@ class RequestGuard:
         try:
             ipaddress.ip_address(name)
         except ValueError:
-            return name in self._names or name.endswith(self._suffixes)
+            is_dotless = "." not in name and DOTLESS_NAMES in self._names
+            return is_dotless or name in self._names or name.endswith(self._suffixes)
         return True
 
 

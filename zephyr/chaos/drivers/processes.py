@@ -37,7 +37,8 @@ def namespaced(network: Network, number: int, logs: Path) -> NodeProcess:
     ports = (NAMESPACED_HTTP, NAMESPACED_PEER, NAMESPACED_GOSSIP)
     http, peer, gossip = (f"{network.host(number)}:{port}" for port in ports)
     program = (*network.launcher(number), sys.executable, "-m", "zephyr")
-    return NodeProcess(f"n{number + 1}", http, peer, gossip, log=logs / f"n{number + 1}.log", program=program)
+    log = logs / f"n{number + 1}.log"
+    return NodeProcess(f"n{number + 1}", http, peer, gossip, log=log, program=program, is_open=True)
 
 
 class ProcessDriver(Driver):

@@ -168,6 +168,12 @@ export const RUNBOOK = {
   "many-handshakes": [
     ["text", "The finding has the client's address. Let that client, or the proxy at that address, keep its connections open."],
   ],
+  "token-file-invalid": [
+    ["text", "The file of `--tokens` is empty or has a bad line, so only the tokens with a valid line still work there. The finding and the node's log name the first mistake. Correct it, and the node loads the file within a second. Do not restart the node before that, because it would not start."],
+  ],
+  "zephyrkeptdatabaseslarge": [
+    ["text", "Nothing is lost yet. But the databases in `--keep-databases` are evicted last only while they take at most three quarters of the memory, and the rest of your cache already has less room. `/debug#prefixes` shows what fills them, and how much of that has no TTL. If you need all of it, raise `--memory` or add nodes."],
+  ],
   "zephyrmemorylimitnear": [
     ["text", "The node evicts entries early, and the kernel may soon kill it. Its process needs more memory than `--memory`, which limits only the stored data. This says how much it needs, and how much it may have:"],
     ["commands", "zephyr doctor --config /etc/zephyr/zephyr.toml"],
