@@ -70,6 +70,7 @@ def test_the_rendered_pods_form_a_locked_cluster_one_after_the_other(tmp_path):
         assert environment["ZEPHYR_REDIS"] == "6379"
         assert environment["ZEPHYR_REDIS_CLUSTER_PORT"] == "7379"
         for name in ("zephyr-0", "zephyr-1", "zephyr-2"):
+            environment["ZEPHYR_ZONE"] = f"machine-of-{name}"
             processes.start_node(name, ["node"], {key: local(value) for key, value in environment.items()})
             processes.wait_ready(name, ca)
         processes.assert_locked("zephyr-0", "zephyr-2", ca, secret(objects, "zephyr-tokens", "app"))

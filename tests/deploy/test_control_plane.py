@@ -237,8 +237,8 @@ def test_an_upgrade_changes_only_the_image_the_probes_and_new_settings_and_leave
     container["image"] = f"zephyrcache:{__version__}"
     after_join = [item["name"] for item in container["env"]].index("ZEPHYR_JOIN") + 1
     container["env"].insert(after_join, {"name": "ZEPHYR_JOIN_LISTS_ALL", "value": "on"})
-    after_port = [item["name"] for item in container["env"]].index("ZEPHYR_REDIS_CLUSTER_PORT") + 1
-    container["env"].insert(after_port, {"name": "ZEPHYR_REDIS_STANDALONE", "value": "off"})
+    after_redis = max(at for at, item in enumerate(container["env"]) if item["name"].startswith("ZEPHYR_REDIS")) + 1
+    container["env"].insert(after_redis, {"name": "ZEPHYR_REDIS_STANDALONE", "value": "off"})
     if upgrade != "--reuse-values":
         container["env"] = [item for item in container["env"] if item["name"] != "ZEPHYR_DRAIN_TIMEOUT"]
         objects["StatefulSet/zephyr"]["spec"]["template"]["spec"]["terminationGracePeriodSeconds"] = 600
@@ -305,7 +305,7 @@ def test_no_upgrade_deletes_or_changes_a_secret_that_it_stops_generating(plane, 
 
 
 @pytest.mark.parametrize("installation", ["", "--server-side=false"])
-@pytest.mark.parametrize("release", [None, "0.8.0"])
+@pytest.mark.parametrize("release", [None, "0.10.0"])
 def test_the_tokens_survive_going_back_and_forth_between_named_and_generated(plane, charts, release, installation):
     namespace = Namespace(plane)
     namespace.run("helm", "install", "zephyr", charts.get(release, DEPLOY / "helm"), *installation.split())
@@ -351,8 +351,9 @@ def test_a_running_release_takes_all_values_of_a_platform(plane, charts, upgrade
     labelled = "pods?labelSelector=team=shop,cost-center=1234"
     block_until(lambda: len(namespace.get(labelled)["items"]) == 4, "the nodes and etcd are admitted again")
     assert not namespace.get("persistentvolumeclaims?labelSelector=team")["items"]
-    hooks = namespace.run("helm", "get", "hooks", "zephyr")
-    assert "pod/zephyr-test created" in namespace.run("kubectl", "create", "--filename=-", stdin=hooks)
+    hooks = yaml.safe_load_all(namespace.run("helm", "get", "hooks", "zephyr"))
+    [test] = [hook for hook in hooks if hook["metadata"]["name"] == "zephyr-test"]
+    assert "pod/zephyr-test created" in namespace.run("kubectl", "create", "--filename=-", stdin=yaml.safe_dump(test))
     namespace.run(*HELM, "--reset-values", "--set=persistence.enabled=true")
     assert namespace.get("services/zephyr")["spec"]["type"] == "ClusterIP"
 
@@ -468,6 +469,7 @@ def redis_modes(namespace):
     """Return what each Redis port of the installed pods is, and check that clients can reach exactly those."""
     [container] = namespace.get("statefulsets/zephyr")["spec"]["template"]["spec"]["containers"]
     texts = {item["name"].removeprefix("ZEPHYR_").lower(): item.get("value") for item in container["env"]}
+    texts.setdefault("redis_standalone", "off")  # This chart sets it beside a cluster port, and earlier nodes had that.
     settings = Settings(**{name: parse_setting(name, text) for name, text in texts.items() if "redis" in name})
     is_standalone = not settings.cluster_listener or settings.redis_standalone == "on"
     first = "cluster" if settings.cluster_listener == "redis" else "standalone" if is_standalone else "both"
