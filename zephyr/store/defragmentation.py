@@ -20,6 +20,7 @@ from sys import getsizeof
 from typing import Any, Final, TypeAlias
 
 from zephyr.protocol.keys import DatabaseKey
+from zephyr.store.untracked import untracked
 
 SMALL_BYTES_MAX: Final = 512
 SLICE_OBJECTS: Final = 1000
@@ -32,7 +33,7 @@ Move: TypeAlias = Callable[[Any], Any]
 class _Mover:
     def __init__(self) -> None:
         self.count = 0
-        self.ballast: list[object] = []
+        self.ballast: list[object] = untracked([])
         self.moved_bytes = self.ballast_left_bytes = 0
 
     def move(self, original: Any) -> Any:
@@ -51,7 +52,7 @@ class _Mover:
         if isinstance(original, int):
             return original + 0
         # `dict(original)` can choose a table of twice the size, for which a full store would evict.
-        return dict(original.items()) if isinstance(original, dict) else copy(original)
+        return untracked(dict(original.items())) if isinstance(original, dict) else copy(original)
 
 
 def compact(parts: Sequence[Callable[[Move], Iterator[None]]], ballast_bytes_max: int) -> Iterator[None]:

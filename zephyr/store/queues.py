@@ -11,6 +11,7 @@ from typing import Final
 from zephyr.protocol.keys import Key
 from zephyr.store.defragmentation import Move
 from zephyr.store.eviction import SEGMENT_KEYS
+from zephyr.store.untracked import untracked
 
 AHEAD_MAX_MS: Final = 5000
 """A time further ahead of the clock was taken before the clock was set back, and means nothing now."""
@@ -63,7 +64,7 @@ class TimedQueue:
             self.keys[-1].append(key)
             self.stamps[-1].append(stamp)
         else:
-            self.keys.append([key])
+            self.keys.append(untracked([key]))
             self.stamps.append(array("Q", [stamp]))
 
     def _insert_inside(self, key: Key, stamp: int) -> None:
@@ -74,7 +75,7 @@ class TimedQueue:
         stamps.insert(position, stamp)
         if len(keys) > SEGMENT_KEYS:
             half = len(keys) // 2
-            self.keys[number : number + 1] = [keys[:half], keys[half:]]
+            self.keys[number : number + 1] = [untracked(keys[:half]), untracked(keys[half:])]
             self.stamps[number : number + 1] = [stamps[:half], stamps[half:]]
 
     def front_ms(self) -> int:
@@ -153,7 +154,7 @@ class TimedQueue:
             keys += self.keys.pop(number + 1)
             stamps += self.stamps.pop(number + 1)
         if keys:
-            self.keys[number], self.stamps[number] = keys, stamps
+            self.keys[number], self.stamps[number] = untracked(keys), stamps
         else:
             del self.keys[number], self.stamps[number]
 
@@ -168,7 +169,7 @@ class TimedQueue:
         """Move the segments from the last to the first, so that evictions meanwhile do not make it skip any."""
         for number in reversed(range(len(self.keys))):
             if number < len(self.keys):
-                self.keys[number] = move([move_key(key) for key in self.keys[number]])
+                self.keys[number] = untracked(move([move_key(key) for key in self.keys[number]]))
                 self.stamps[number] = move(self.stamps[number])
                 yield
 
@@ -197,7 +198,7 @@ class Runs:
         run, order = TimedQueue(), sorted(range(len(keys)), key=stamps.__getitem__)
         for first in range(0, len(order), SEGMENT_KEYS):
             segment = order[first : first + SEGMENT_KEYS]
-            run.keys.append([keys[at] for at in segment].copy())  # The copy has no spare capacity.
+            run.keys.append(untracked([keys[at] for at in segment].copy()))  # The copy has no spare capacity.
             run.stamps.append(array("Q", [stamps[at] for at in segment]))
         for stamp in stamps:
             run.units += stamp & _SIZE_MASK

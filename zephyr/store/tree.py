@@ -30,6 +30,7 @@ from zephyr.store.ranges import (
     range_positions,
     range_slot,
 )
+from zephyr.store.untracked import untracked
 
 if TYPE_CHECKING:
     from mypy_extensions import i64
@@ -132,6 +133,14 @@ class TreeNode:
         """Pass the entries of this leaf to its children."""
         self.children = self.divided(self.key_range)
         self.values = self.tombstones = None
+        for child in self.children:
+            child.hide_tables()
+
+    def hide_tables(self) -> None:
+        """Hide the dicts of this leaf from the garbage collector."""
+        for table in (self.values, self.tombstones):
+            if table is not None:
+                untracked(table)
 
     def merge(self) -> None:
         """Become a leaf with the entries of the children."""
@@ -139,6 +148,7 @@ class TreeNode:
         self.values = {key: record for leaf in leaves for key, record in (leaf.values or {}).items()} or None
         self.tombstones = {key: record for leaf in leaves for key, record in (leaf.tombstones or {}).items()} or None
         self.children = None
+        self.hide_tables()
 
 
 _UNUSED: Final = TreeNode(0)

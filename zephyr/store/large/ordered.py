@@ -12,6 +12,7 @@ from typing import Any, Final
 from msgspec.msgpack import Decoder, Encoder
 
 from zephyr.resources.slices import ITEM_WORK, Meter, Work
+from zephyr.store.untracked import untracked
 
 LEAF_ENTRIES_MAX: Final = 32
 LEAF_BYTES_MAX: Final = 4096
@@ -128,6 +129,9 @@ class OrderedMap:
         self.children = children
         """Packed leaves at height 0, otherwise nodes."""
         self.counts = counts
+        if not height:
+            for row in (bounds, children, counts):
+                untracked(row)
         count, size_bytes = 0, NODE_BYTES + CHILD_BYTES * len(children)
         for at in range(len(children)):
             count += counts[at]
