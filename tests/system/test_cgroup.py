@@ -10,6 +10,7 @@ from zephyr.system.cgroup import (
     MEMORY_BYTES_MIN,
     PROCESS_BYTES,
     container_limit_bytes,
+    default_connections,
     default_memory_bytes,
 )
 
@@ -105,3 +106,8 @@ def test_several_nodes_together_fit_where_one_would(root, limit, nodes):
     together_bytes = nodes * default_memory_bytes(folder, nodes)
     assert together_bytes <= default_memory_bytes(folder)
     assert limit == "max" or together_bytes * 4 / 3 + nodes * PROCESS_BYTES <= int(limit)
+
+
+def test_the_default_of_connections_is_lower_only_for_a_small_node():
+    counts = [default_connections(size * MIB, 10_000) for size in (16, 64, 543, 544, 4096)]
+    assert counts == [2503, 3185, 9998, 10_000, 10_000]

@@ -8,6 +8,7 @@ from dataclasses import replace
 import structlog
 
 from zephyr.config import Settings
+from zephyr.system.cgroup import default_connections
 from zephyr.telemetry.connection_use import LimitOrigin
 
 FILES_BESIDE_CLIENTS = 2048
@@ -34,7 +35,8 @@ def with_connection_limit(settings: Settings, system_bytes: int) -> tuple[Settin
     if allowed is not fitted:
         return allowed, LimitOrigin("open-files", asked)
     if fitted is not settings:
-        return fitted, LimitOrigin("tls-memory", None if asked == Settings().connections_max else asked)
+        is_default = asked == default_connections(settings.memory, Settings().connections_max)
+        return fitted, LimitOrigin("tls-memory", None if is_default else asked)
     return settings, LimitOrigin()
 
 

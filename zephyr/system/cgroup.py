@@ -23,6 +23,11 @@ MACHINE_SHARE = 1 / 4
 """Share of the machine's memory where no container limits it, because a machine runs other programs and maybe nodes."""
 MEMORY_BYTES_MIN = 16 << 20
 """Lower bound of the default, for the smallest containers."""
+CONNECTION_BYTES = 9 << 10
+"""The memory of an idle client connection without TLS."""
+CONNECTIONS_BYTES = 20 << 20
+CONNECTIONS_SHARE = 1 / 8
+"""A process with a full store has this much to spare, and this share of `--memory`, before the memory guard evicts."""
 
 
 def default_memory_bytes(root: Path = Path("/"), nodes: int = 1) -> int:
@@ -72,3 +77,8 @@ def _read(path: Path) -> str:
         return path.read_text(encoding="ascii").strip()
     except OSError, UnicodeDecodeError:
         return ""
+
+
+def default_connections(memory_bytes: int, usual_count: int) -> int:
+    """Return the default of `--connections-max`: no more than fit beside a full store, so that they evict nothing."""
+    return min(usual_count, (CONNECTIONS_BYTES + int(memory_bytes * CONNECTIONS_SHARE)) // CONNECTION_BYTES)

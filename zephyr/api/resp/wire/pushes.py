@@ -12,6 +12,8 @@ from zephyr.system.clock import monotonic_s
 PUSH_OVERHEAD_BYTES: Final = 48
 BEHIND_S: Final = 1.0
 """A subscriber whose queue has not been empty for this long is behind."""
+_NO_MESSAGES: Final[deque[bytes]] = deque(maxlen=0)
+"""Most connections never get a message, and share this queue."""
 
 
 class PushBuffers:
@@ -64,7 +66,7 @@ class PushBuffer:
 
     def __init__(self, backlogs: PushBuffers, on_overflow: Callable[[], None]) -> None:
         self.size_bytes = 0
-        self.waiting: deque[bytes] = deque()
+        self.waiting = _NO_MESSAGES
         self._taken: list[bytes] = []
         """The messages from `take_all`. They count until the next `take`."""
         self._buffers = backlogs
@@ -84,6 +86,8 @@ class PushBuffer:
         """Queue a message, unless the queue is closed."""
         if self._on_overflow is None:
             return
+        if self.waiting is _NO_MESSAGES:
+            self.waiting = deque()
         self.waiting.append(data)
         self._count(data, 1)
         if self.size_bytes > self._buffers.account.bytes_max:
