@@ -25,8 +25,7 @@ from zephyr.protocol.model import Instant, Outcome, ReadRequest, UpdateRequest
 from zephyr.replication.jobs import JobContext, QuorumJob, refused
 from zephyr.replication.paxos.dispatch import Update, UpdateDispatcher
 from zephyr.replication.reads import QuorumRead
-from zephyr.store.entry import unpack_entry
-from zephyr.store.group import has_expired_keys
+from zephyr.store.group import record_has_expired_keys
 
 _PURGING_COMMAND: Final = b"exists"
 """Any update of a group drops its expired keys. This one does nothing else."""
@@ -43,7 +42,7 @@ class GroupRead(QuorumRead):
     def end(self, outcome: Outcome, now: Instant) -> None:
         """Ask for a purge instead, if the record has an expired key."""
         record = outcome.record
-        if record is None or not has_expired_keys(unpack_entry(record), self.context.clock.now_unix_ms(now.unix_ms)):
+        if record is None or not record_has_expired_keys(record, self.context.clock.now_unix_ms(now.unix_ms)):
             self.finish(outcome, now)
         else:
             self._readers.purge_for(self, now)

@@ -16,9 +16,12 @@ from msgspec import DecodeError, Raw
 from msgspec.msgpack import Decoder, encode
 
 from zephyr.store.entry import UnpackedEntry
+from zephyr.store.packed_items import content_at, item_end, value_at
 from zephyr.store.record import ValueType, record_type, record_value_at, type_extension
 
 EXPIRY_BYTES: Final = 7
+FEW_KEYS_MAX: Final = 4
+"""Up to so many keys of a group are looked up in its packed form. For more, decoding it once is cheaper."""
 _NEVER: Final = b"\xff" * EXPIRY_BYTES
 """Later than any expiry. Cells therefore compare by their expiry, and `min` and `max` need no loop in Python."""
 _SHORT_MAP: Final = 0x80
@@ -54,13 +57,53 @@ def live_cells(record: bytes, now_unix_ms: int) -> dict[bytes, bytes]:
     return {name: cell for name, cell in cells.items() if cell >= alive and len(cell) > EXPIRY_BYTES}
 
 
+def _cell_span(packed: bytes, value_start: int, name: bytes) -> tuple[int, int]:
+    """Return where the msgpack item of a key's cell begins and ends in a group, or (0, 0). Raises `ValueError`."""
+    at = value_at(packed, value_start + EXPIRY_BYTES, encode(name))
+    if at < 0:
+        return 0, 0
+    end = item_end(packed, at)
+    if end - content_at(packed, at) <= EXPIRY_BYTES:
+        raise ValueError("not a cell")
+    return at, end
+
+
+def find_cell(group: UnpackedEntry, name: bytes) -> bytes | None:
+    """Return the cell of one key, without decoding the others. Raises `ValueError` if the entry is no group."""
+    if group.value_type is not ValueType.GROUP:
+        raise ValueError("not a group")
+    at, end = _cell_span(group.value, 0, name)
+    return group.value[content_at(group.value, at) : end] if end else None
+
+
+def with_cell(group: UnpackedEntry, name: bytes, cell: bytes) -> UnpackedEntry:
+    """Return a group in which a key that it has gets another cell with the same expiry."""
+    at, end = _cell_span(group.value, 0, name)
+    view = memoryview(group.value)
+    return group.with_value(b"".join([view[:at], encode(cell), view[end:]]))
+
+
+def _present(record: bytes, names: Sequence[bytes]) -> list[bytes]:
+    """Return those of these keys that a reader finds in the record of a group."""
+    at = record_value_at(record)
+    try:
+        if len(names) <= FEW_KEYS_MAX:
+            return [name for name in names if value_at(record, at + EXPIRY_BYTES, encode(name)) >= 0]
+        cells = _decode_names(memoryview(record)[at + EXPIRY_BYTES :])
+    except ValueError:
+        return []
+    return [name for name in names if name in cells]
+
+
 def count_present(record: bytes, names: Sequence[bytes]) -> int:
     """Return how many of these keys a reader finds in the record of a group."""
-    try:
-        cells = _decode_names(memoryview(record)[record_value_at(record) + EXPIRY_BYTES :])
-    except DecodeError:
-        return 0
-    return sum(name in cells for name in names)
+    return len(_present(record, names))
+
+
+def group_stub(record: bytes, names: Sequence[bytes]) -> bytes:
+    """Return a value with a group's first expiry and those of these keys that it has, but without their cells."""
+    at = record_value_at(record)
+    return record[at : at + EXPIRY_BYTES] + encode(dict.fromkeys(_present(record, names), b""))
 
 
 def quick_count(record: bytes, now_unix_ms: int) -> int | None:
@@ -110,6 +153,12 @@ def has_expired_keys(entry: UnpackedEntry | None, now_unix_ms: int) -> bool:
     if entry is None or entry.value_type is not ValueType.GROUP:
         return False
     return int.from_bytes(entry.value[:EXPIRY_BYTES], "big") <= now_unix_ms
+
+
+def record_has_expired_keys(record: bytes, now_unix_ms: int) -> bool:
+    """Like `has_expired_keys`, without a copy of the value."""
+    at = record_value_at(record)
+    return record_type(record) is ValueType.GROUP and int.from_bytes(record[at : at + EXPIRY_BYTES]) <= now_unix_ms
 
 
 def without_expired(entry: UnpackedEntry | None, now_unix_ms: int) -> UnpackedEntry | None:
