@@ -79,7 +79,7 @@ def _parse_urls(_context: click.Context, parameter: click.Parameter, text: str) 
 @click.option(
     "--verify", is_flag=True, help="Write nothing. Compare both sides, and list what differs; exit with 1 if anything."
 )
-@click.option("--concurrency", type=WholeNumber(1, 64), default=16, show_default=True, help="Keys in flight.")
+@click.option("--concurrency", type=WholeNumber(1, 64), default=16, show_default=True, help="Keys or pages in flight.")
 @click.option(
     "--timeout", "timeout_s", default="10s", callback=duration_s, show_default=True, metavar="DURATION",
     help="Timeout per node.",

@@ -3,6 +3,7 @@
 import contextlib
 import itertools
 import json
+import re
 import shutil
 
 import pytest
@@ -35,6 +36,25 @@ def test_all_types_and_databases_go_there_and_back(ports, old, copy, scheme):
         assert (code, out[:10], err) == (0, b"22 copied ", "")
     for database in (0, 1, 15):
         assert dump(old, database) == dump(ours, database) == dump(back, database)
+
+
+def test_short_strings_travel_and_are_compared_in_pipelines(old, either, copy, monkeypatch):
+    with client(old) as source, client(either) as target:
+        source.mset({f"key-{number}": number for number in range(450)} | {"long": bytes(40_000), "empty": ""})
+        source.expire("key-7", TTL_S)
+        target.mset({"key-1": "1", "key-2": "other"})
+        target.hset("key-3", "field", "value")
+        alone, read = [], redis_source.RedisSource.read
+        monkeypatch.setattr(
+            redis_source.RedisSource, "read", lambda *given, **named: alone.append(given[2]) or read(*given, **named)
+        )
+        code, out, err = copy(old, either)
+        assert (code, out[:11], b"3 already there" in out) == (1, b"449 copied ", True)
+        assert "a different value for 2 keys" in err
+        assert sorted(re.findall(rb"key-\d+", copy(old, either, "--verify")[1])) == [b"key-2", b"key-3"]
+        assert (copy(old, either, "--overwrite")[0], copy(old, either, "--verify")[0]) == (0, 0)
+        assert set(alone) == {b"long", b"key-3"}
+        assert dump(old) == dump(either)
 
 
 def test_existing_keys_are_kept_or_replaced_but_never_merged(old, either, copy, monkeypatch):

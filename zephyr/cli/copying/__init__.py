@@ -1,10 +1,12 @@
 """Copies keys between ZephyrCache clusters of any release and Redis servers. Start with `copy_keys`.
 
-Keys travel one by one, because batches neither report TTLs nor take conditions. Memory holds one page of keys, and for
-each thread one value, one page of a collection, or a whole collection that keeps changing.
+Short strings travel in pipelines between Redis ports. All other keys travel one by one, and so does any key that meets
+an error in a pipeline. HTTP has no such shortcut, because its batches take no conditions and lack `Cache-Control`.
+Memory holds one page of keys, and for each thread one pipeline, one value, one page of a collection, or a whole
+collection that keeps changing.
 
     values          what a source gives to a target
-    walk            a job for each key, on several threads
+    walk            a job for each page, and then for each key that is left, on several threads
     comparison      what differs between both sides
     dry_run         what the target does not support; `limits` finds that out at a Redis port
     cluster         a cluster at its HTTP port, as either side
@@ -18,7 +20,7 @@ from collections.abc import Callable, Generator
 from functools import partial
 from typing import Literal, NamedTuple
 
-from zephyr.cli.copying.comparison import KeyComparison, compare_key
+from zephyr.cli.copying.comparison import KeyComparison, compare_key, compare_strings
 from zephyr.cli.copying.values import (
     CopySource,
     CopyTarget,
@@ -63,7 +65,32 @@ def copy_keys(
         result = copy_key(source, target, partial(target.write, overwrite=overwrite), listed)
         return result._replace(difference=_difference(source, target, listed)) if result.outcome == "kept" else result
 
-    yield from each_key(source.keys(prefix), job, concurrency)
+    yield from each_key(
+        source.keys(prefix), job, concurrency, partial(_copy_strings, source, target, overwrite=overwrite)
+    )
+
+
+def _copy_strings(
+    source: CopySource, target: CopyTarget, page: list[ListedKey], *, overwrite: bool
+) -> dict[ListedKey, KeyResult]:
+    """Copy the short strings among some keys of one database."""
+    if is_atomic(page[0].database) and target.database is None and not source.is_zephyr:
+        return {}
+    values = source.read_strings(page[0].database, [listed.key for listed in page], with_headers=True)
+    written = target.write_strings(target_database(target, page[0].database), values, overwrite=overwrite)
+    kept = [listed for listed in page if written.get(listed.key) == "kept"]
+    try:
+        comparisons = compare_strings(target, kept, values) if kept else {}
+    except ClientError:
+        comparisons = {}
+    results = {
+        listed: KeyResult(listed, "kept", difference=comparison if comparison.outcome == "value" else None)
+        for listed, comparison in comparisons.items()
+    }
+    for listed in page:
+        if written.get(listed.key) == "copied":
+            results[listed] = KeyResult(listed, "copied", values[listed.key].size_bytes)
+    return results
 
 
 def copy_key(

@@ -6,7 +6,7 @@ compared by digests, so neither is held whole.
 
 import contextlib
 import math
-from collections.abc import Generator, Iterator
+from collections.abc import Generator, Iterator, Mapping
 from functools import partial
 from hashlib import blake2b
 from typing import Literal, NamedTuple, TypeAlias
@@ -47,8 +47,27 @@ class KeyComparison(NamedTuple):
 def compare_keys(source: CopySource, target: CopyTarget, prefix: bytes, concurrency: int) -> Generator[KeyComparison]:
     """Compare the keys with a prefix. Raises ClientError if either side fails."""
     check_sides(source, target)
-    yield from each_key(source.keys(prefix), partial(compare_key, source, target), concurrency)
-    yield from each_key(_target_keys(source, target, prefix), partial(_look_back, source, target), concurrency)
+    compare, look_back = partial(compare_key, source, target), partial(_look_back, source, target)
+    yield from each_key(source.keys(prefix), compare, concurrency, partial(_compare_page, source, target))
+    yield from each_key(_target_keys(source, target, prefix), look_back, concurrency, partial(_known_keys, source))
+
+
+def _compare_page(source: CopySource, target: CopyTarget, page: list[ListedKey]) -> dict[ListedKey, KeyComparison]:
+    values = source.read_strings(page[0].database, [listed.key for listed in page], with_headers=True)
+    return compare_strings(target, page, values)
+
+
+def compare_strings(
+    target: CopyTarget, page: list[ListedKey], values: Mapping[bytes, Value]
+) -> dict[ListedKey, KeyComparison]:
+    """Compare keys of one database, as far as both sides have them as short strings. `values` are the source's."""
+    keys, began_s = [listed.key for listed in page if listed.key in values], monotonic_s()
+    found = target.read_strings(target_database(target, page[0].database), keys, with_headers=False) if keys else {}
+    return {
+        listed: KeyComparison(listed, *_difference(values[listed.key], found[listed.key], began_s))
+        for listed in page
+        if listed.key in found
+    }
 
 
 def compare_key(source: CopySource, target: CopyTarget, listed: ListedKey) -> KeyComparison:
@@ -72,6 +91,10 @@ def _compare(source: CopySource, target: CopyTarget, listed: ListedKey, *, has_c
     new = target.read(database, listed.key, has_changed=has_changed)
     if new is None:
         return ("ignored", "") if _ttl_s(old) <= EXPIRY_SLACK_S else ("missing", f"a {old.type_name}")
+    return _difference(old, new, began_s)
+
+
+def _difference(old: Value, new: Value, began_s: float) -> tuple[Outcome, str]:
     old_s, new_s = _ttl_s(old), _ttl_s(new)
     is_expiry_same = old_s == new_s or abs(old_s - new_s) <= EXPIRY_SLACK_S + monotonic_s() - began_s
     if detail := _value_difference(old, new):
@@ -85,6 +108,13 @@ def _target_keys(source: CopySource, target: CopyTarget, prefix: bytes) -> Itera
     else:
         with contextlib.suppress(DatabaseSkippedError):  # Then it has no keys there.
             yield from target.keys(prefix, target_database(target, source.database))
+
+
+def _known_keys(source: CopySource, page: list[ListedKey]) -> dict[ListedKey, KeyComparison]:
+    """Pass over the target's keys that the source has too."""
+    database = page[0].database if source.database is None else source.database
+    present = source.present(database, [listed.key for listed in page])
+    return {listed: KeyComparison(listed, "ignored") for listed in page if listed.key in present}
 
 
 def _look_back(source: CopySource, target: CopyTarget, listed: ListedKey) -> KeyComparison:

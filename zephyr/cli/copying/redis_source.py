@@ -41,6 +41,8 @@ AT_ONCE_MEMBERS_MAX = 1_000_000
 """The largest collection that is read with one command, which blocks Redis for about a second at this size."""
 DATABASES_PROBED_MAX = 1024
 """How many databases are looked for, one by one, at a server that refuses INFO."""
+SHORT_STRING_BYTES_MAX = 32 << 10
+"""Longer strings are read one by one, so that a pipeline holds at most a few MiB."""
 NO_EXPIRY = -1
 _CHANGED = "it kept changing while it was read"
 
@@ -152,6 +154,23 @@ class RedisSource:
             value.kind = KINDS[type_name]
             value.items = reader.items(value.kind)
         return value
+
+    def read_strings(self, database: int, keys: list[bytes], *, with_headers: bool) -> dict[bytes, Value]:  # noqa: ARG002
+        """Return the short strings among these keys. Asking for the types first spares the server error replies."""
+        ask = partial(self._servers.pipeline, database)
+        types = ask({key: [[b"TYPE", key]] for key in keys if self._may_have(key)})
+        lengths = ask({key: [[b"STRLEN", key]] for key, [name] in types.items() if name == "string"})
+        short, asked_s = [key for key, [length] in lengths.items() if length <= SHORT_STRING_BYTES_MAX], monotonic_s()
+        return {
+            key: Value(data, size_bytes=len(data), expires_s=None if ttl_ms == NO_EXPIRY else asked_s + ttl_ms / 1000)
+            for key, [data, ttl_ms] in ask({key: [[b"GET", key], [b"PTTL", key]] for key in short}).items()
+            if data is not None
+        }
+
+    def present(self, database: int, keys: list[bytes]) -> set[bytes]:
+        """Return those of these keys that exist."""
+        found = self._servers.pipeline(database, {key: [[b"EXISTS", key]] for key in keys if self._may_have(key)})
+        return {key for key, [count] in found.items() if count}
 
     def _may_have(self, key: bytes) -> bool:
         return not self.is_zephyr or is_valid_key(key, port_key_bytes_max(self._servers.first.info))

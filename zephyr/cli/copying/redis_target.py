@@ -12,7 +12,7 @@ too, in one transaction, because WATCH would fail whenever another key of the gr
 import contextlib
 import secrets
 from binascii import crc_hqx
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from functools import cache, partial
 from itertools import chain, count
 
@@ -53,6 +53,14 @@ class RedisTarget(RedisSource):
     def check(self) -> None:
         """Connect, and learn the slot map."""
         self._servers.primaries()
+
+    def write_strings(self, database: int, values: Mapping[bytes, Value], *, overwrite: bool) -> dict[bytes, Written]:
+        """Store strings with their TTLs."""
+        commands = {
+            key: _setting(key, value, overwrite=overwrite) for key, value in values.items() if self._may_have(key)
+        }
+        replies = self._servers.pipeline(database, {key: [command] for key, command in commands.items() if command})
+        return {key: "copied" if reply else "kept" for key, [reply] in replies.items()}
 
     def write(self, database: int, key: bytes, value: Value, *, overwrite: bool) -> Written:
         """Store a value with its TTL."""
@@ -131,11 +139,16 @@ def _tags() -> dict[int, bytes]:
     return tags
 
 
-def _write_string(key: bytes, value: Value, link: RedisLink, *, overwrite: bool) -> Written:
+def _setting(key: bytes, value: Value, *, overwrite: bool) -> Command | None:
+    """Return the command that stores a string, unless it has expired."""
     if (ttl_ms := value.ttl_ms()) == 0:
-        return "gone"
-    options = [*([] if overwrite else [b"NX"]), *([b"PX", b"%d" % ttl_ms] if ttl_ms else [])]
-    return "copied" if link.ask([b"SET", key, value.data, *options])[0] else "kept"
+        return None
+    return [b"SET", key, value.data, *([] if overwrite else [b"NX"]), *([b"PX", b"%d" % ttl_ms] if ttl_ms else [])]
+
+
+def _write_string(key: bytes, value: Value, link: RedisLink, *, overwrite: bool) -> Written:
+    command = _setting(key, value, overwrite=overwrite)
+    return "gone" if command is None else "copied" if link.ask(command)[0] else "kept"
 
 
 def _try_page(scratch: bytes, adding: Command, link: RedisLink) -> None:

@@ -14,14 +14,15 @@ import re
 import socket
 import ssl
 import threading
-from collections.abc import Callable, Sequence
-from functools import cached_property
-from typing import TypeVar
+from collections.abc import Callable, Mapping, Sequence
+from functools import cached_property, partial
+from itertools import islice
+from typing import Any, TypeVar
 
 from zephyr.cli.copying.link import Address, HalfMovedError, RedisLink, TransientError
-from zephyr.cli.copying.resp import NotRespError, RespConnection
+from zephyr.cli.copying.resp import Command, ErrorReply, NotRespError, RespConnection
 from zephyr.cli.copying.urls import RedisUrl
-from zephyr.cli.copying.values import RefusedKeyError, ServerIdentity, Warn
+from zephyr.cli.copying.values import DatabaseSkippedError, RefusedKeyError, ServerIdentity, Warn
 from zephyr.client.errors import ClientError, UnavailableError, UnreachableError
 from zephyr.config import SLOTS
 from zephyr.ring.slots import key_slot
@@ -108,6 +109,22 @@ class Servers:
     def run(self, database: int, key: bytes, job: Callable[[RedisLink], Result]) -> Result:
         """Run a job at the server of a key."""
         return self._run(lambda: self._owners[key_slot(key)] if self._owners else None, database, job)
+
+    def pipeline(self, database: int, commands: Mapping[bytes, Sequence[Command]]) -> dict[bytes, list[Any]]:
+        """Send each key's commands to its server, and return their replies. Keys that meet an error are left out."""
+        keys_by_server: dict[Address | None, list[bytes]] = {}
+        for key in commands:
+            keys_by_server.setdefault(self._owners[key_slot(key)] if self._owners else None, []).append(key)
+        found: dict[bytes, list[Any]] = {}
+        for keys in keys_by_server.values():
+            sent = [command for key in keys for command in commands[key]]
+            with contextlib.suppress(DatabaseSkippedError, RefusedKeyError):
+                replies = iter(self.run(database, keys[0], partial(_exchange, sent)))
+                for key in keys:
+                    own = list(islice(replies, len(commands[key])))
+                    if not any(type(reply) is ErrorReply for reply in own):
+                        found[key] = own
+        return found
 
     def run_at(self, address: Address | None, database: int, job: Callable[[RedisLink], Result]) -> Result:
         """Run a job that concerns a whole server. Any error reply is a ClientError."""
@@ -248,3 +265,7 @@ class Servers:
         if url.is_tls and (is_cut or "CERTIFICATE_REQUIRED" in str(error) or isinstance(error, ssl.SSLEOFError)):
             return f"{text}; if it needs a client certificate, add ?ssl_certfile=FILE&ssl_keyfile=FILE"
         return text
+
+
+def _exchange(commands: list[Command], link: RedisLink) -> list[Any]:
+    return link.connection.exchange(*commands)

@@ -121,6 +121,12 @@ class CopySource(Protocol):
     def read(self, database: int, key: bytes, *, has_changed: bool = False) -> Value | None:
         """Return a key's value, or None if it is gone. With `has_changed`, a paged read has failed: avoid paging."""
 
+    def read_strings(self, database: int, keys: list[bytes], *, with_headers: bool) -> dict[bytes, Value]:
+        """Return those keys that are short strings, as far as a pipeline can read them. Any other key needs `read`."""
+
+    def present(self, database: int, keys: list[bytes]) -> set[bytes]:
+        """Return keys that exist, as far as a pipeline can tell. Any other key needs `has`."""
+
     def command_calls(self) -> Mapping[str, int]:
         """Return how often the source has run each Redis command. Raises SkippedError if that is unknown."""
 
@@ -133,6 +139,9 @@ class CopyTarget(CopySource, Protocol):
 
     def write(self, database: int, key: bytes, value: Value, *, overwrite: bool) -> Written:
         """Store a value with its TTL, atomically."""
+
+    def write_strings(self, database: int, values: Mapping[bytes, Value], *, overwrite: bool) -> dict[bytes, Written]:
+        """Store strings without headers, as far as a pipeline can. Any key without a result needs `write`."""
 
     def rehearse(self, database: int, key: bytes, value: Value) -> None:
         """Raise what `write` would raise for this value, but write nothing."""

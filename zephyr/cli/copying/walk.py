@@ -1,9 +1,10 @@
-"""Runs a job for each key of a source or target, on a thread pool."""
+"""Runs a job for each page of a source's or target's keys, and one for each key that it leaves, on a thread pool."""
 
 import contextlib
 from collections import deque
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Generator, Iterator, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
+from itertools import batched
 from typing import TypeVar
 
 from zephyr.cli.copying.values import SCRATCH_PREFIX, ChangedError, CopySource, CopyTarget, ListedKey
@@ -11,6 +12,7 @@ from zephyr.client.errors import ClientError
 
 ATTEMPTS_MAX = 3
 """Limit of attempts for a collection that changes while it is read or written."""
+PAGE_KEYS = 100
 
 Result = TypeVar("Result")
 
@@ -39,17 +41,28 @@ def until_unchanged(job: Callable[..., Result]) -> Result:
 
 
 def each_key(
-    pages: Iterator[list[ListedKey]], job: Callable[[ListedKey], Result], concurrency: int
+    pages: Iterator[list[ListedKey]],
+    job: Callable[[ListedKey], Result],
+    concurrency: int,
+    page_job: Callable[[list[ListedKey]], Mapping[ListedKey, Result]] = lambda _page: {},
 ) -> Generator[Result]:
-    """Yield the result of a job for each key, in order."""
+    """Yield a result for each key. `page_job` comes first, and gets up to `PAGE_KEYS` keys of one database."""
     pending: deque[Future[Result]] = deque()
     threads = ThreadPoolExecutor(concurrency)
     try:
         for keys in pages:
             page = [listed for listed in keys if not listed.key.startswith(SCRATCH_PREFIX)]  # Left by a killed copy.
+            results: dict[ListedKey, Result] = {}
+            for found in threads.map(page_job, map(list, batched(page, PAGE_KEYS, strict=False))):
+                results.update(found)
             for listed in page:
+                if listed in results:
+                    yield results[listed]
+                    continue
                 pending.append(threads.submit(job, listed))
-                while pending and (len(pending) >= 2 * concurrency or listed is page[-1]):
+                if len(pending) >= 2 * concurrency:
                     yield pending.popleft().result()
+            while pending:
+                yield pending.popleft().result()
     finally:
         threads.shutdown(wait=False, cancel_futures=True)  # Closing the two sides ends the running ones.
