@@ -30,6 +30,7 @@ from zephyr.redis.draft import Draft
 from zephyr.redis.dumps import LEND, RESTORE_TYPED, dump, lend
 from zephyr.redis.replies import NULL_ARRAY, Error, pack_reply
 from zephyr.replication.loss.grades import COMPLETE, EMPTY, PARTIAL, SAVED, THINNED, THINNING, proof_of
+from zephyr.replication.paxos.difference import difference_of
 from zephyr.replication.paxos.dispatch import TAKES_LONG
 from zephyr.replication.repair.value_check import NEWER_VERSION, NO_VALUE, OLDER_VALUE, SAME_VALUE
 from zephyr.resources.slices import at_once
@@ -76,6 +77,8 @@ STATES = pack_states(
         (SlotState(UNTRUSTED, 0, VERSION_ZERO, VERSION_ZERO, CLOSED), [9]),
     ]
 )
+LONG_RECORD, GROWN_RECORD = pack_record(VERSION, bytes(3000)), pack_record(BALLOT, bytes(3000) + b"more")
+STUB = pack_record(VERSION, b"", extensions=type_extension(ValueType.LIST))
 UPDATE = (
     op.ForwardUpdate(KEY, "increment", ((True, (VERSION,)),), b"v", b"text/plain", 500, -3, "all", 1500),
     op.UpdateOutcome("conflict", "why", RECORD, VERSION, True, answered=2, asked=3, hinted=("n3",)),
@@ -306,6 +309,18 @@ CASES = {
     "loss reports with a time of last hearing": (
         op.LossReports(pack_reports([LossReport(NOW_MS, NOW_MS + 5, ("n2",), 0b110, 0b10, 0, NOW_MS - 4000)])),
         op.LossReports(b""),
+    ),
+    "difference": (
+        op.AcceptDifference(KEY, difference_of(LONG_RECORD, GROWN_RECORD), VERSION, bytes(16), ACCEPTED),
+        op.Refusal(Status.NO_BASE),
+    ),
+    "many keys": (
+        op.ReadKeys((KEY, DatabaseKey(15, KEY), b"absent", b"left out"), 1),
+        op.FoundKeys((RECORD, VERSION, b"", b""), (VERIFIED, VERIFIED, VERSION_ZERO + FORGOTTEN, b"")),
+    ),
+    "replies with a stub": (
+        op.ReadReplies(KEY, msgpack.packb([[b"llen", KEY]]), 5),
+        op.FoundReplies(STUB + pack_reply([100]), True, VERIFIED, 2),
     ),
 }
 NO_LONGER_SENT = {"script with a refusal"}

@@ -105,6 +105,16 @@ def test_the_first_owner_has_a_body_or_fetches_it_or_passes_the_update_on(start,
     assert ("PULL_BODY" in script) == fetches
 
 
+@pytest.mark.parametrize(
+    ("start", "lacks_base"), [("text", False), ("text, n3 behind", True), ("text, evicted at n3", True)]
+)
+def test_an_owner_gets_a_difference_and_then_the_record_if_it_lacks_the_base(start, lacks_base):
+    script, violation = replay(f"append at n1; {start}")
+    assert not violation
+    assert "n1 calls n3: ACCEPT_DIFFERENCE" in script
+    assert ("no base" in script) == ("record=ttt" in script) == lacks_base
+
+
 def test_the_parts_reach_each_result_of_a_takeover():
     cases = {
         "incr at n4; present; then crash n1": 1,

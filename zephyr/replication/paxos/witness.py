@@ -13,11 +13,13 @@ from typing import Final
 
 from zephyr.protocol.calls import Services
 from zephyr.protocol.model import NO_RING, Instant, RingVersion, Version
-from zephyr.protocol.operations import AcceptOffers, Fence, Refusal, Testimony, Written, bad_request
+from zephyr.protocol.operations import AcceptDifference, AcceptOffers, Fence, Refusal, Testimony, Written, bad_request
 from zephyr.protocol.peer import Status
 from zephyr.replication.jobs import JobContext
+from zephyr.replication.paxos.difference import patched
 from zephyr.replication.paxos.offers import ID_BYTES, REPLY_AT, split_receipts
 from zephyr.replication.paxos.receipts import FENCED, ReceiptTable
+from zephyr.ring.slots import key_slot
 from zephyr.store.record import VERSION_BYTES, version_after, version_is_of_update
 
 _RING_END: Final = VERSION_BYTES + len(NO_RING)
@@ -35,6 +37,7 @@ class Witness:
     def offer(self, services: Services) -> None:
         """Register the operations."""
         services.add(AcceptOffers, self.serve_accept)
+        services.add(AcceptDifference, self.serve_difference)
         services.add(Fence, self.serve_fence)
 
     def serve_accept(self, request: AcceptOffers, version: RingVersion, now: Instant) -> Written | Refusal:
@@ -59,6 +62,18 @@ class Witness:
         elif not mark and not version_is_of_update(reply.newest):
             self._keep(receipts, ballot + version, now)  # The proposer counts a newer plain write as a vote.
         return reply
+
+    def serve_difference(self, request: AcceptDifference, version: RingVersion, now: Instant) -> Written | Refusal:
+        """Make the record from this replica's own, and serve the accept as if that record had arrived."""
+        replica, key, base, mark = self._replica, request.key, request.base, request.mark
+        record = patched(replica.store.stored(key_slot(key), key) or b"", request.difference)
+        if not record:
+            return Refusal(Status.NO_BASE)
+        if request.receipts:
+            return self.serve_accept(AcceptOffers(key, record, base, mark, request.receipts), version, now)
+        if mark:
+            return replica.accept_fast(key, record, version, now, base=base, base_mark=mark)
+        return replica.accept(key, record, version, now)
 
     def keep_own(self, packed: bytes, ballot: Version, now: Instant) -> bytes:
         """Witness a proposal of this node, to which another has passed its offers. Return the fenced ids instead."""
