@@ -13,14 +13,16 @@ from zephyr.api.errors import RefusedError
 from zephyr.api.keyed_queue import KeyedQueue
 from zephyr.api.limits import TIMEOUT_S_MAX, request_bytes
 from zephyr.protocol.keys import Key
-from zephyr.protocol.limits import CLIENT_BATCH_VALUES_BYTES_MAX
+from zephyr.protocol.limits import CLIENT_BATCH_VALUES_BYTES_MAX, READ_KEYS_MAX
 from zephyr.protocol.model import Failure, Outcome, ReadRequest, Request
 from zephyr.store.compression import DamagedValueError
 from zephyr.store.entry import pack_entry, unpack_entry
 from zephyr.store.record import record_expanded_bytes, record_is_compressed, record_value_bytes, record_version
 
-AT_ONCE_MAX: Final = 128
+AT_ONCE_MAX: Final = READ_KEYS_MAX
 """Limit of operations in a wave, which share one frame to each peer. They take about 2 ms of the event loop."""
+TOGETHER_MIN: Final = 8
+"""So many plain reads of a wave become one request. Fewer are cheaper in the frames that all clients share."""
 VALUES_BYTES_MAX: Final = CLIENT_BATCH_VALUES_BYTES_MAX
 TOO_LARGE: Final = RefusedError(
     errors.ANSWER_TOO_LARGE, f"the values of one response exceed {VALUES_BYTES_MAX} bytes; read this key by itself"
@@ -96,7 +98,7 @@ class ClientBatch:
         timeout_s = None if self._client_timeout_s is None and left_s >= self.timeout_s else left_s
         self._wave = []
         while self._order.ready and len(self._wave) < keys_max:
-            place = self._order.ready.popleft()
+            place = self._order.ready.pop(0)
             request = self.requests[place]
             if type(request) is ReadRequest and place > self._too_large_from:
                 self.results[place] = TOO_LARGE

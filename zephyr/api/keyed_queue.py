@@ -4,7 +4,6 @@ It orders the command blocks of Redis clients (`zephyr.api.resp.window`), and th
 (`zephyr.api.batch`).
 """
 
-from collections import deque
 from typing import Generic, TypeVar
 
 from zephyr.protocol.keys import Key
@@ -16,8 +15,9 @@ class KeyedQueue(Generic[Item]):
     """A FIFO queue for each key. An item holds its key, like a lock, from the moment it is `ready` until `release`."""
 
     def __init__(self) -> None:
-        self.ready: deque[Item] = deque()
-        """The items whose turn it is. Take them from the left."""
+        self.ready: list[Item] = []
+        """The items whose turn it is. Take them from the front. They are few, and an empty deque would cost each
+        idle connection 760 bytes."""
         self.lines: dict[Key, list[Item]] = {}
         """Held key -> the items that wait for it."""
 
@@ -40,7 +40,7 @@ class KeyedQueue(Generic[Item]):
         """
         line = self.lines[key]
         if line:
-            self.ready.appendleft(line.pop(0))
+            self.ready.insert(0, line.pop(0))
         else:
             del self.lines[key]
 

@@ -18,7 +18,7 @@ from zephyr.node.ring_installer import InstalledRing
 from zephyr.node.saved_state import SavedState
 from zephyr.protocol.calls import Later, Services
 from zephyr.protocol.events import AnswerPeer, CompleteQuery, CompleteRequest, Departure, PeerAnswered, SendPeer
-from zephyr.protocol.model import CLUSTER_VERSION_MAX, UNSENT, Outcome, QueryRequest, ReadRequest
+from zephyr.protocol.model import CLUSTER_VERSION_MAX, UNSENT, ManyReadRequest, Outcome, QueryRequest, ReadRequest
 from zephyr.protocol.operations import OPERATION_OF, OPERATIONS, WriteRecord, call_of, decode_answer
 from zephyr.protocol.peer import Operation
 from zephyr.replication.coordinator import Coordinator
@@ -151,6 +151,8 @@ class OneSlot:
         self.nodes = {}
         self.silent = set()
         """The members that calls do not reach."""
+        self.hung = set()
+        """The members that take calls, and never answer."""
         self.calls = []
         """(callee, operation, arguments) of the calls that have arrived since the last request or piece of work."""
         self.intercept = lambda _call, answer: answer
@@ -258,6 +260,7 @@ class OneSlot:
         node, self.calls = self[node_id], []
         node.links.routable = node.links.living = self._living
         begin = node.queries.begin if isinstance(request, QueryRequest) else node.coordinator.submit
+        begin = node.coordinator.read_many if isinstance(request, ManyReadRequest) else begin
         ticket = begin(request, self.now)
         for _ in range(STEPS_MAX):
             for other in self.nodes.values():
@@ -321,7 +324,7 @@ class OneSlot:
                 self._answer(*self._owed.pop((node.id, effect.ticket)), (effect.status, effect.payload))
             elif isinstance(effect, SendPeer) and (effect.node_id in self.silent or effect.operation in refused):
                 self._answer(node, effect, (UNSENT, ("out of reach",)))
-            elif isinstance(effect, SendPeer):
+            elif isinstance(effect, SendPeer) and effect.node_id not in self.hung:
                 self._serve(node, effect)
 
     def _serve(self, caller, call):

@@ -16,6 +16,7 @@ reply turns out to be long, so that it never holds the memory for which an earli
 """
 
 from collections.abc import Callable, Generator
+from functools import partial
 from typing import Final
 
 from zephyr.api.admission.controller import Caller
@@ -25,7 +26,7 @@ from zephyr.api.errors import RefusedError
 from zephyr.api.keyed_queue import KeyedQueue
 from zephyr.api.resp.spec import CommandSpec
 from zephyr.api.resp.wire.encoding import EncodedReply
-from zephyr.protocol.model import Failure, Instant, Outcome, ReadRequest, Request, UpdateRequest
+from zephyr.protocol.model import Failure, Instant, ManyReadRequest, Outcome, ReadRequest, Request, UpdateRequest
 from zephyr.redis.blocks import has_brief_replies
 from zephyr.redis.replies import Error, Reply, reply_bytes
 from zephyr.redis.requests import read_bytes
@@ -54,6 +55,14 @@ class BlockGroup:
     def take(self, block: CommandBlock) -> None:
         """Take a block that has ended."""
         raise NotImplementedError
+
+    def take_together(self, outcomes: list[Outcome | None]) -> list[CommandBlock]:
+        """Take the outcomes of `SlidingWindow.try_together`. Return a block for each key that has none."""
+        raise NotImplementedError
+
+    def keeps(self, _block: CommandBlock) -> bool:
+        """Return whether a block that has an outcome will run again. It holds its key until then (`resume`)."""
+        return False
 
     def replying(self) -> Generator[None, None, object]:
         """Return the reply or the failure of its command, once all blocks have ended."""
@@ -241,10 +250,64 @@ class SlidingWindow:
             self.order.add(key, block)
             return
         block.outcome = self._submit(block, block.request, now)
-        if block.outcome is None:
+        if block.outcome is None or (block.group is not None and self._is_kept(block.group, block)):
             self.order.hold(key)
         elif block.group is not None:
             self._complete_key(block.group, block)
+
+    def _is_kept(self, group: BlockGroup, block: CommandBlock) -> bool:
+        if not group.keeps(block):
+            return False
+        block.outcome = None
+        return True
+
+    def resume(self, block: CommandBlock) -> None:
+        """Let a block of a pipelined command start that holds its key."""
+        self.order.ready.append(block)
+        self.notify()
+
+    def try_together(self, group: BlockGroup, request: ManyReadRequest, now: Instant) -> bool:
+        """Like `add_part`, for plain reads that become one request. Return False if any of them would have to wait.
+
+        A barrier has the window to itself. A pipelined command holds its keys, so that no later write passes its read.
+        """
+        keys, lines, is_pipelined = request.keys, self.order.lines, len(self.calls) > 0
+        if is_pipelined and (len(set(keys)) < len(keys) or not lines.keys().isdisjoint(keys)):
+            return False
+        if len(self.calls) > 1 and not self._may_start():
+            return False
+        request.ticket = self.ticket
+        outcome = self._commands.read_many(self._caller, request, now, partial(self._on_together, group, request, now))
+        if outcome is not None:
+            for block in self._take_together(group, outcome):
+                self.add_part(block, now)
+            return True
+        self._open_ended += 1
+        for key in keys if is_pipelined else ():
+            self.order.hold(key)
+        return True
+
+    def _on_together(self, group: BlockGroup, request: ManyReadRequest, began: Instant, outcome: Outcome) -> None:
+        self._open_ended -= 1
+        if self._has_dropped:
+            return
+        is_pipelined = len(self.calls) > 0
+        for block in self._take_together(group, outcome):
+            if is_pipelined:
+                block.began, block.ticket = began, request.ticket
+                self.order.ready.append(block)
+            else:
+                self.add_part(block, self._commands.now())
+        if is_pipelined:
+            for at, key in enumerate(request.keys):
+                if outcome.replies[at] is not None:
+                    self.order.release(key)
+            self.notify()
+
+    def _take_together(self, group: BlockGroup, outcome: Outcome) -> list[CommandBlock]:
+        if not self.calls or self.calls[0].group is group:
+            self._caller.note_served()
+        return group.take_together(outcome.replies)
 
     def advance(self) -> None:
         """Start the blocks whose turn has come. The client must have read the replies that were written."""
@@ -298,7 +361,7 @@ class SlidingWindow:
         """
         ready = self.order.ready
         if self._may_start():
-            return ready.popleft()
+            return ready.pop(0)
         for block in ready:
             if self._is_due_next(block):
                 ready.remove(block)
@@ -320,13 +383,8 @@ class SlidingWindow:
                     item.request.commands[0] for item in [block, *sharing] if type(item.request) is UpdateRequest
                 ]
                 request = UpdateRequest(request.key, "commands", commands=commands)
-            elif request.protocol:
-                seed = max([item.request.seed for item in [block, *sharing] if type(item.request) is ReadRequest])
-                shared = ReadRequest(
-                    request.key, None, None, None, seed, [item.argv for item in [block, *sharing]], request.protocol
-                )
-                shared.names = request.names  # `_share` counts those of the others.
-                request = shared
+            elif request.protocol or request.block:
+                request = _shared_read(request, [block, *sharing])
         now = block.started = self._commands.now()
         outcome = self._submit(block, request, now)
         if outcome is not None:
@@ -375,6 +433,8 @@ class SlidingWindow:
         if self._has_dropped:
             return
         block.outcome = outcome
+        if block.group is not None and self._is_kept(block.group, block):
+            return
         if type(block.request) is ReadRequest:
             block.ended = self._commands.now()
         if (sharing := block.sharing) is not None:
@@ -396,7 +456,8 @@ class SlidingWindow:
 
     def _share(self, first: CommandBlock, others: list[CommandBlock], outcome: Outcome | Exception) -> None:
         replies: object = outcome.replies if isinstance(outcome, Outcome) and outcome.failure is None else None
-        if type(first.request) is ReadRequest and isinstance(outcome, Outcome) and is_head(outcome.record):
+        is_of_owner = isinstance(outcome, Outcome) and (replies is not None or is_head(outcome.record))
+        if type(first.request) is ReadRequest and is_of_owner:
             self._share_replies(first, others, replies if type(replies) is list else [])
             return
         if type(first.request) is UpdateRequest and isinstance(outcome, Outcome) and _has_met_limit(outcome):
@@ -417,13 +478,27 @@ class SlidingWindow:
             block.started, block.ended = first.started, first.ended
 
     def _share_replies(self, first: CommandBlock, others: list[CommandBlock], replies: list[Reply]) -> None:
-        """Hand out the replies that an owner of a large collection has made. The blocks that have none read again."""
+        """Hand out the replies that an owner has made. The blocks that have none read again."""
         assert isinstance(first.outcome, Outcome)
         record, answered = first.outcome.record, [first, *others][: len(replies)]
         for block, reply in zip(answered, replies, strict=True):
-            block.outcome, block.ended = Outcome(record=record, replies=[reply]), first.ended
-        self._commands.counts.hits += len(answered[1:])
+            outcome = block.outcome = Outcome(record=record, replies=[reply])
+            block.ended = first.ended
+            if block is not first and type(block.request) is ReadRequest:
+                self._commands.counts.count_read(block.request, outcome)
         self.order.lines[first.request.key][:0] = others[len(answered[1:]) :]
+
+
+def _shared_read(first: ReadRequest, blocks: list[CommandBlock]) -> ReadRequest:
+    """Return the read that serves several blocks of one command each."""
+    reads = [block.request for block in blocks if type(block.request) is ReadRequest]
+    commands, seed = [block.argv for block in blocks], max([read.seed for read in reads])
+    shared = ReadRequest(
+        first.key, None, None, None, seed, commands if first.protocol else first.commands, first.protocol
+    )
+    shared.names = first.names  # `_share` counts those of the others.
+    shared.block = commands if all(read.block for read in reads) else ()
+    return shared
 
 
 def _has_met_limit(outcome: Outcome) -> bool:

@@ -19,6 +19,7 @@ from zephyr.protocol.model import (
     Condition,
     Failure,
     FlushRequest,
+    ManyReadRequest,
     Outcome,
     ReadRequest,
     Request,
@@ -124,9 +125,24 @@ class MixedClients:
         def submit(node: SimulatedNode) -> None:
             if isinstance(request, UpdateRequest):  # Without it, a paused owner would run the update at any later time.
                 request.late_s = simulation.now_s + simulation.settings.request_timeout
-            simulation.submit_then(node, request, done)
+            if isinstance(request, ReadRequest) and not request.commands and call.number % 2:
+                self._read_in_batch(node, request, done)
+            else:
+                simulation.submit_then(node, request, done)
 
         simulation.when_served(call.coordinator, submit, done)
+
+    def _read_in_batch(self, node: SimulatedNode, request: ReadRequest, done: Callable[[Outcome], None]) -> None:
+        """Read as `zephyr.api.commands` does for a batch: a key that is left undecided gets a read of its own."""
+
+        def take(many: Outcome) -> None:
+            found = many if many.failure is not None else many.replies[0]
+            if found is None:
+                self._simulation.submit_then(node, request, done)
+            else:
+                done(found)
+
+        self._simulation.submit_then(node, ManyReadRequest([request.key]), take)
 
     def _flush(self, call: Call, simulated: SimulatedNode, done: Callable[[Outcome], None]) -> None:
         """Flush as `zephyr.api.commands` does: with the version of a deletion that owners have acknowledged."""

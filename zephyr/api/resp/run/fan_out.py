@@ -2,6 +2,7 @@
 
 A *share* (`KeyShare`) holds the commands for one key or group, and their result. A read of a few keys is pipelined, and
 gives all its blocks to the sliding window at once. A barrier starts its blocks in waves, which each pass admission.
+The plain reads of a wave, such as those of MGET, go out as one request.
 """
 
 import asyncio
@@ -11,7 +12,7 @@ from typing import Any, Final
 from zephyr.api import errors
 from zephyr.api.admission.queues import RequestStage
 from zephyr.api.admission.reservation import TINY_BYTES
-from zephyr.api.batch import AT_ONCE_MAX, TOO_LATE, VALUES_BYTES_MAX
+from zephyr.api.batch import AT_ONCE_MAX, TOGETHER_MIN, TOO_LATE, VALUES_BYTES_MAX
 from zephyr.api.errors import RefusedError
 from zephyr.api.limits import TIMEOUT_S_MAX, request_bytes
 from zephyr.api.resp.failures import refusal_of
@@ -24,11 +25,19 @@ from zephyr.api.resp.spec import CommandKind, Trait
 from zephyr.api.resp.window import BlockGroup, CommandBlock
 from zephyr.api.resp.wire.parser import WORD_OVERHEAD_BYTES, argv_bytes
 from zephyr.protocol.keys import Key, is_atomic, is_group, key_name
-from zephyr.protocol.model import Instant, Outcome, ReadRequest, Request, WriteRequest
+from zephyr.protocol.model import Instant, ManyReadRequest, Outcome, ReadRequest, Request, WriteRequest
 from zephyr.redis.commands import COMMANDS
 from zephyr.redis.listings import compacted
 from zephyr.redis.replies import OK, CommandError, Error, Reply, TooLargeError, growth_bytes, reply_bytes
-from zephyr.redis.requests import command_reply, command_request, is_long_read, replying, request_for, watch_condition
+from zephyr.redis.requests import (
+    command_reply,
+    command_request,
+    is_long_read,
+    read_bytes,
+    replying,
+    request_for,
+    watch_condition,
+)
 from zephyr.resources.request_policy import wave_keys_max
 from zephyr.resources.slices import Work, at_once
 from zephyr.system.clock import monotonic_s
@@ -51,6 +60,8 @@ SHORT_BLOCK_MAX: Final = 8
 SETS_BYTES_MAX: Final = 32 << 20
 """Limit of the sets that one command combines outside a transaction."""
 _VALUE_READS: Final = frozenset([name for name, command in COMMANDS.items() if command.returns_value])
+_PLAIN_READS: Final = frozenset(["get", "mget", "exists", "touch"])
+_PLAIN_READ: Final = ReadRequest(b"")
 
 
 class FanOut(BlockGroup):
@@ -80,6 +91,7 @@ class FanOut(BlockGroup):
         self._largest: KeyShare | None = None
         self._largest_bytes = 0
         self._wave: list[KeyShare] = []
+        """Its plain reads come last."""
         self._open = 0
         self._long: list[Work[None]] = []
         """The replies that are made at the end of the wave."""
@@ -102,13 +114,16 @@ class FanOut(BlockGroup):
             _join_share({}, session.key(name), argv, pending)
         call.group = self
         window.add(call, now)
-        self._start([*pending.shares], [self._request(share) for share in pending.shares], now)
+        if _is_plain_read(pending.shares[0]):
+            self._start([], [], [*pending.shares], now)
+        else:
+            self._start([*pending.shares], [self._request(share) for share in pending.shares], [], now)
 
     def pipeline_share(self, call: CommandBlock, share: KeyShare, now: Instant) -> None:
         """Put a command into the window whose reply a subclass makes from one share of reads."""
         self._call, call.group = call, self
         self._window.add(call, now)
-        self._start([share], [self._request(share)], now)
+        self._start([share], [self._request(share)], [], now)
 
     def replying(self) -> Generator[None, None, object]:
         """Return the reply to the pipelined read."""
@@ -226,10 +241,15 @@ class FanOut(BlockGroup):
         commands, room_bytes = self._session.commands, self._session.caller.gate.wave_bytes
         wave: list[KeyShare] = []
         requests: list[Request] = []
+        plain: list[KeyShare] = []
         count = command_count = 0
         while count < len(shares) and room_bytes > 0 and command_count < WAVE_COMMANDS_USUAL:
             share, count = shares[count], count + 1
             command_count += len(share.commands)
+            if _is_plain_read(share) and not self.budget.is_exceeded:
+                plain.append(share)
+                room_bytes -= commands.read_bytes
+                continue
             try:
                 request = self._request(share)
             except CommandError as error:
@@ -241,7 +261,7 @@ class FanOut(BlockGroup):
             wave.append(share)
             requests.append(request)
             room_bytes -= commands.read_bytes if isinstance(request, ReadRequest) else request_bytes(request)
-        self._start(wave, requests, commands.now())
+        self._start(wave, requests, plain, commands.now())
         return count
 
     # --- both ---------------------------------------------------------------------------------------
@@ -264,13 +284,39 @@ class FanOut(BlockGroup):
             return request
         return request_for(share.key, share.commands, self._value_max, share.watched, seed)
 
-    def _start(self, wave: list[KeyShare], requests: list[Request], now: Instant) -> None:
+    def _start(self, shares: list[KeyShare], requests: list[Request], plain: list[KeyShare], now: Instant) -> None:
+        """Start a wave: some shares with their requests, and some plain reads."""
         window = self._window
-        self._wave, self._open = wave, len(wave)
-        for place, share in enumerate(wave):
-            block = CommandBlock(window, share.spec, share.commands[0], requests[place])
-            block.group, block.place, block.is_alone = self, place, len(share.commands) > 1
-            window.add_part(block, now)
+        self._wave, self._open = shares + plain, len(shares) + len(plain)
+        for place, request in enumerate(requests):
+            window.add_part(self._block(place, request), now)
+        if len(plain) < TOGETHER_MIN or not window.try_together(self, ManyReadRequest([it.key for it in plain]), now):
+            for place, share in enumerate(plain, len(shares)):
+                window.add_part(self._block(place, self._request(share)), now)
+
+    def _block(self, place: int, request: Request) -> CommandBlock:
+        share = self._wave[place]
+        block = CommandBlock(self._window, share.spec, share.commands[0], request)
+        block.group, block.place, block.is_alone = self, place, len(share.commands) > 1
+        return block
+
+    def take_together(self, outcomes: list[Outcome | None]) -> list[CommandBlock]:
+        """Turn the outcomes of the plain reads into their replies."""
+        first, now_unix_ms = len(self._wave) - len(outcomes), self._session.commands.now().unix_ms
+        undecided: list[CommandBlock] = []
+        for at, outcome in enumerate(outcomes):
+            share = self._wave[first + at]
+            if outcome is None:
+                undecided.append(self._block(first + at, self._request(share)))
+            elif outcome.failure is not None:
+                share.result = refusal_of(outcome)
+            else:
+                reply = command_reply(_PLAIN_READ, share.commands[0], outcome, now_unix_ms, self._value_max)
+                self._keep_replies(share, [reply], read_bytes(outcome), is_read=True)
+        self._open -= len(outcomes) - len(undecided)
+        if not self._open:
+            self._end_wave()
+        return undecided
 
     def take(self, block: CommandBlock) -> None:
         """Turn an outcome into its share's replies at once, which may be much smaller than the value."""
@@ -325,10 +371,13 @@ class FanOut(BlockGroup):
         yield
 
     def _keep(self, share: KeyShare, block: CommandBlock, replies: list[Reply]) -> None:
+        assert type(block.outcome) is Outcome
+        share.is_discarded = type(block.outcome.replies) is Error
+        self._keep_replies(share, replies, block.room_bytes(), is_read=type(block.request) is ReadRequest)
+
+    def _keep_replies(self, share: KeyShare, replies: list[Reply], held_bytes: int, *, is_read: bool) -> None:
         """Keep replies within the limit, and let them hold no more memory than they need."""
-        outcome, size_bytes, held_bytes = block.outcome, reply_bytes(replies), block.room_bytes()
-        assert type(outcome) is Outcome
-        share.is_discarded = type(outcome.replies) is Error
+        size_bytes = reply_bytes(replies)
         if size_bytes > self._largest_bytes:
             self._largest, self._largest_bytes = share, size_bytes
         if not self.budget.try_add(size_bytes, _values_bytes(share, replies, size_bytes)):
@@ -340,7 +389,7 @@ class FanOut(BlockGroup):
         if held_bytes - size_bytes > TINY_BYTES:
             self._session.caller.room.give_back(held_bytes - size_bytes)
             held_bytes = size_bytes
-        elif type(block.request) is ReadRequest and size_bytes - held_bytes > TINY_BYTES:
+        elif is_read and size_bytes - held_bytes > TINY_BYTES:
             share.more_bytes = size_bytes - held_bytes
         share.result = replies
         self.room_bytes += held_bytes
@@ -357,6 +406,12 @@ def _join_share(shares: dict[Key, KeyShare], key: Key, argv: list[bytes], pendin
     share.commands.append(argv)
     share.has_script |= command.spec.kind is CommandKind.SCRIPT
     share.value_reads += int(command.spec.has(Trait.RETURNS_VALUES))
+
+
+def _is_plain_read(share: KeyShare) -> bool:
+    """Return whether a share needs nothing but the record of one key."""
+    is_one_read = len(share.commands) == 1 and share.spec.name in _PLAIN_READS
+    return is_one_read and share.watched is None and not is_group(share.key)
 
 
 def _as_one_set(share: KeyShare) -> list[bytes] | None:
