@@ -57,6 +57,7 @@ from bench.rows import (
     strain,
     switch,
     turns,
+    wide,
     workers,
 )  # fmt: skip
 from zephyr.installation import IS_COMPILED
@@ -64,9 +65,9 @@ from zephyr.installation import IS_COMPILED
 GROUPS = [
     module.__name__.rpartition(".")[2]
     for module in (
-        resp, lone, large, groups, turns, http, commits, replication, size, growth, failover, others, overload, ring,
-        store, cached, client, near, hits, switch, workers, memory, compression, eviction, detection, idle, members,
-        felt, strain, quiet,
+        resp, lone, large, wide, groups, turns, http, commits, replication, size, growth, failover, others, overload,
+        ring, store, cached, client, near, hits, switch, workers, memory, compression, eviction, detection, idle,
+        members, felt, strain, quiet,
     )
 ]  # fmt: skip
 """Groups in the order of the table. The import of their modules registers the rows."""

@@ -9,6 +9,7 @@ import os
 import signal
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 from bench.harness.filled import REPLICAS, SHUTDOWN_DELAY_S, Filled, Results, cluster, core_shares
@@ -114,7 +115,10 @@ def _restart_one(ours: Filled, redis: _Redis) -> list[Measured]:
 
 def _restart_all(ours: Filled, redis: _Redis) -> list[Measured]:
     ours.wait_in_sync()
-    baseline_s = timed(redis.restart)
+    with contextlib.ExitStack() as stack:  # One server for each node, so that both sides load as many copies.
+        servers = [redis, *[_Redis(stack, redis.keys) for _ in ours.nodes[1:]]]
+        threads = stack.enter_context(ThreadPoolExecutor(len(servers)))
+        baseline_s = timed(lambda: list(threads.map(_Redis.restart, servers)))
     took_s = ours.restart(ours.nodes, signal.SIGTERM)
     sample = [key_of(number) for number in range(0, ours.keys, ours.keys // SAMPLE_KEYS)]
     wrong = sum(value != VALUE for value in ask(ours.nodes[0], b"MGET", *sample))
@@ -182,7 +186,7 @@ _RESULTS = Results(_steps)
 for _name, _title, _baseline, _unit, _goal in (
     ("size-kill", "in sync after kill -9", "a new replica", "x time", 4),
     ("size-restart", "in sync after SIGTERM", "a new replica", "x time", 4),
-    ("size-restart-all", "restart of all nodes", "a snapshot", " keys lost", 0),
+    ("size-restart-all", "restart of all nodes", "four snapshots", " keys lost", 0),
     ("size-reads", "p99 of GET at rest", "", " ms", 5),
     ("size-reads-healing", "p99 of GET while healing", "", " ms", 25),
     ("size-dbsize", "DBSIZE", "", " ms", 100),
