@@ -109,5 +109,5 @@ def test_several_nodes_together_fit_where_one_would(root, limit, nodes):
 
 
 def test_the_default_of_connections_is_lower_only_for_a_small_node():
-    counts = [default_connections(size * MIB, 10_000) for size in (16, 64, 543, 544, 4096)]
-    assert counts == [2503, 3185, 9998, 10_000, 10_000]
+    counts = [default_connections(size * MIB, 10_000) for size in (16, 64, 476, 477, 4096)]
+    assert counts == [2057, 2333, 9991, 10_000, 10_000]

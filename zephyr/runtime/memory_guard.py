@@ -42,24 +42,13 @@ from zephyr.resources.limits import excess_bytes
 from zephyr.resources.policy import limit_bodies, resize, taken_from_store_bytes
 from zephyr.runtime.driver import NodeDriver
 from zephyr.system import heap
-from zephyr.system.cgroup import CONTAINER_SHARE, PROCESS_BYTES, process_limit_bytes
+from zephyr.system.cgroup import CONTAINER_SHARE, PRIVATE_BYTES, PROCESS_BYTES, limits_within, process_limit_bytes
 from zephyr.system.clock import monotonic_s
 
-PRIVATE_BYTES = 56 << 20
-"""The part of `PROCESS_BYTES` that is not program code."""
-MARGIN_SHARE = 1 / 10
-MARGIN_BYTES_MAX = 48 << 20
-"""The hard limit leaves this much of `needed_bytes`, or of the container, to the program's code and the kernel."""
-SYSTEM_SHARE_MAX = 0.98
-"""The largest share of `needed_bytes`, or of the container, that the process plans to use."""
 PEAK_S = 1.0
 """Buffers count for this long after they were given back, because their objects are freed a little later."""
 PEAK_FACTOR = 1.5
 """Buffers count for more than their size, because they fragment the heap too, and are briefly copied."""
-SOFT_SHARE = 0.88
-SOFT_MARGIN_BYTES = 80 << 20
-"""The soft limit is `SOFT_SHARE` of the hard limit. It rises to that share of the usable memory, as far as it still
-leaves this margin for the smallest total of the buffers at `PEAK_FACTOR`, and for the kernel."""
 COPIES_BYTES_MAX = 24 << 20
 """The copies of requests' values can take this much between two measurements: half in the queues to peers, and half in
 freed pages that have yet to be trimmed."""
@@ -142,11 +131,7 @@ def needed_bytes(settings: Settings) -> int:
 
 def resident_limits(settings: Settings, system_bytes: int) -> ResidentLimits:
     """Return the limits of a process that the system kills at `system_bytes`."""
-    allowed_bytes = min(needed_bytes(settings), system_bytes)
-    usable_bytes = allowed_bytes * SYSTEM_SHARE_MAX
-    hard_bytes = min(usable_bytes, allowed_bytes - min(allowed_bytes * MARGIN_SHARE, MARGIN_BYTES_MAX))
-    soft_bytes = max(hard_bytes * SOFT_SHARE, min(usable_bytes * SOFT_SHARE, allowed_bytes - SOFT_MARGIN_BYTES))
-    return ResidentLimits(int(soft_bytes), int(hard_bytes), int(usable_bytes))
+    return ResidentLimits(*limits_within(min(needed_bytes(settings), system_bytes)))
 
 
 class MemoryGuard:

@@ -23,11 +23,21 @@ MACHINE_SHARE = 1 / 4
 """Share of the machine's memory where no container limits it, because a machine runs other programs and maybe nodes."""
 MEMORY_BYTES_MIN = 16 << 20
 """Lower bound of the default, for the smallest containers."""
-CONNECTION_BYTES = 9 << 10
-"""The memory of an idle client connection without TLS."""
-CONNECTIONS_BYTES = 20 << 20
-CONNECTIONS_SHARE = 1 / 8
-"""A process with a full store has this much to spare, and this share of `--memory`, before the memory guard evicts."""
+CONNECTION_BYTES = 10 << 10
+"""An idle client connection without TLS takes 8 KiB. The rest allows for the gaps that closed ones leave."""
+FULL_GAPS_BYTES = 4 << 20
+"""A process with a full store takes about this much more than it has accounted for."""
+PRIVATE_BYTES = 56 << 20
+"""The part of `PROCESS_BYTES` that is not program code."""
+MARGIN_SHARE = 1 / 10
+MARGIN_BYTES_MAX = 48 << 20
+"""The hard limit leaves this much of the process's allowance to the program's code and the kernel."""
+SYSTEM_SHARE_MAX = 0.98
+"""The largest share of the process's allowance that the process plans to use."""
+SOFT_SHARE = 0.88
+SOFT_MARGIN_BYTES = 80 << 20
+"""The soft limit is `SOFT_SHARE` of the hard limit. It rises to that share of the usable memory, as far as it still
+leaves this margin for the smallest total of the buffers at their peak, and for the kernel."""
 
 
 def default_memory_bytes(root: Path = Path("/"), nodes: int = 1) -> int:
@@ -79,6 +89,15 @@ def _read(path: Path) -> str:
         return ""
 
 
+def limits_within(allowed_bytes: int) -> tuple[int, int, int]:
+    """Return the memory guard's soft limit, hard limit and usable memory, for a process that may take this much."""
+    usable_bytes = allowed_bytes * SYSTEM_SHARE_MAX
+    hard_bytes = min(usable_bytes, allowed_bytes - min(allowed_bytes * MARGIN_SHARE, MARGIN_BYTES_MAX))
+    soft_bytes = max(hard_bytes * SOFT_SHARE, min(usable_bytes * SOFT_SHARE, allowed_bytes - SOFT_MARGIN_BYTES))
+    return int(soft_bytes), int(hard_bytes), int(usable_bytes)
+
+
 def default_connections(memory_bytes: int, usual_count: int) -> int:
-    """Return the default of `--connections-max`: no more than fit beside a full store, so that they evict nothing."""
-    return min(usual_count, (CONNECTIONS_BYTES + int(memory_bytes * CONNECTIONS_SHARE)) // CONNECTION_BYTES)
+    """Return the default of `--connections-max`: as many as fit between a full store and the guard's soft limit."""
+    soft_bytes, _, _ = limits_within(int(PROCESS_BYTES + memory_bytes / CONTAINER_SHARE))
+    return min(usual_count, (soft_bytes - PRIVATE_BYTES - FULL_GAPS_BYTES - memory_bytes) // CONNECTION_BYTES)
