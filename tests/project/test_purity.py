@@ -6,7 +6,7 @@ import textwrap
 
 PROGRAM = textwrap.dedent(
     """
-    import random, socket, sys, time
+    import ctypes, random, socket, sys, time  # ctypes would import threading
     sys.modules["asyncio"] = None      # importing it fails from here on
     sys.modules["threading"] = None
     sys.modules["logging"] = None

@@ -9,7 +9,8 @@ import os
 import re
 import sys
 import warnings
-from base64 import b64decode, b64encode
+from base64 import b64encode
+from binascii import a2b_base64
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import timedelta
 from functools import partial
@@ -358,7 +359,7 @@ class Operations:
             for key, row in (yield from self._batch(batch, is_write=False, r=r)):
                 if row["status"] == 200:
                     if row.get("content_type") != MARKER_TYPE:
-                        values[key] = b64decode(row["value"])
+                        values[key] = a2b_base64(row["value"])
                 elif row["status"] != 404 and (value := (yield from self.get(key, r=r))) is not None:
                     values[key] = value
         return values

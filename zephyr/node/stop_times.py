@@ -7,15 +7,13 @@ moment at which its stop has advanced, so that no timer discards data which is s
 from math import inf
 from typing import Final
 
-from zephyr.config import STALL_MAX_S, Settings
+from zephyr.config import SAVED_BYTES_PER_S, STALL_MAX_S, Settings
 from zephyr.membership.stopping import LAST_CHANCE_SHARE
 
 GOODBYE_S: Final = 1.5
 """Time reserved for leaving: to end the lease, and to inform the other nodes."""
 GATHER_S: Final = 0.3
 """Least time before a decision, in which the node hears of other members that got their signal at the same moment."""
-SAVED_BYTES_PER_S: Final = 50 << 20
-"""Pace of a slow disk. A node that could save at once does not wait in the time that it would need at this pace."""
 
 
 class StopTimes:

@@ -7,6 +7,8 @@ Start with `coordinator`, which turns each request into a job. `replica` serves 
     peer_health                    one record of each peer, and whether it may serve, run updates, or be waited for
     silence, backlog               the detection of peers that do not answer, and the large values that may explain that
     reads, miss_causes             quorum reads with read repair and hedging, and the cause of a miss
+    many_reads, owner_replies      one read for many keys, and short reads that an owner answers
+    agreement, hedging             what all reads share: when owners agree, and when to ask another
     confirmation, closing          the rule that keeps deleted values from returning, and the promise that it rests on
     group_reads                    reads of the keys with one hash tag, which first drop the expired ones
     writes, write_states           quorum writes, and their state machine

@@ -9,8 +9,7 @@ import os
 from math import ceil
 from pathlib import Path
 
-from zephyr.config import Settings
-from zephyr.node.stop_times import SAVED_BYTES_PER_S
+from zephyr.config import SAVED_BYTES_PER_S, Settings
 
 FINISH_S = 2.0
 FINISH_SHARE = 0.2

@@ -7,7 +7,8 @@ The package is pure, and knows no other node. Start with `updater`.
     codec     encodes updates and their outcomes as messages between nodes
     peaks     estimates the memory of long commands
 
-`large_reads` evaluates the reads of a large collection, which also run at an owner.
+`large_reads` and `short_reads` evaluate the reads that also run at an owner: those of a large collection, and those
+that return little of a long record.
 
 `zephyr.replication.paxos` decides where and when updates run.
 """
