@@ -19,6 +19,7 @@ NOT_SIMULATED = {
     "it counts the requests of clients, over five minutes or more": "Errors Slow RequestsRefused MemoryFarTooSmall",
     "it is about a process, its sockets or its files": "NobodyAnswers LoopLags MemoryLimitNear BoundNear "
     "DescriptorsNear CertificateExpires SecretFileUnusable StateFolderUnusable",
+    "it follows the memory of a store, which no fault changes": "KeptDatabasesLarge",
     "its windows of half an hour bridge any gap": "UpgradeUnfinished",
 }
 

@@ -60,6 +60,7 @@ def drop_value(store, key):
 
 def exit_without_a_handoff(cluster, node_id, after_s=0.0):
     cluster.nodes[node_id].signalled_s = cluster.now_s - after_s
+    cluster.stop_left_s = lambda _process: cluster.settings.drain_timeout - after_s
     cluster._carry_out(cluster.nodes[node_id], [Stop(0, "gave up")])
 
 

@@ -15,6 +15,8 @@ QUEUES = {
     "the coordinator's links": lambda entry, *ends: ends if entry in ends else None,
     "all uplinks": lambda _entry, sender, _receiver: sender,
 }
+INFLATING = [b"setrange", KEY, b"999999", b"x"]
+"""Only the owner that runs this knows that it has much to send."""
 
 
 def warm_client(**changes):
@@ -55,12 +57,10 @@ def test_an_update_that_needs_most_of_its_time_for_its_transfers_is_not_taken_ov
 
 @pytest.mark.nightly(but=["outsider"])
 @pytest.mark.parametrize("entry", ["outsider", "second"])
-def test_a_small_update_of_a_large_value_is_not_taken_over(entry):
-    client = warm_client()
-    store(client, 1_000_000)
-    client.cluster.wait(0.1)
+def test_a_short_command_that_makes_a_large_value_is_not_taken_over(entry):
+    client = warm_client(compression="off")
     client.cluster.limit_links(1.5e6)
-    assert client.cluster.ask(getattr(client, entry), block([b"expire", KEY, b"100"])).replies == [1]
+    assert client.cluster.ask(getattr(client, entry), block(INFLATING)).replies == [1_000_000]
     assert not client.updates(getattr(client, entry)).offers.takeovers
 
 
@@ -99,10 +99,9 @@ def test_an_owner_with_blocked_tcp_is_left_although_it_acks_and_has_large_values
 
 
 def test_an_owner_that_hangs_after_it_has_reported_its_backlog_is_soon_silent():
-    client = warm_client()
-    store(client, 1_000_000)
+    client = warm_client(compression="off")
     client.cluster.limit_links(1.5e6)
-    client.cluster.submit(client.outsider, block([b"expire", KEY, b"100"]))
+    client.cluster.submit(client.outsider, block(INFLATING))
     client.cluster.wait(0.3)
     coordinator = client.cluster.node(client.outsider).coordinator
     assert not silent_peers(coordinator)
