@@ -32,6 +32,7 @@ class Problem:
 
 MALFORMED: Final = Problem("malformed-request", 400, "The request cannot be read")
 BAD_KEY: Final = Problem("malformed-key", 400, "The key cannot be read")
+KEY_CHANGED: Final = Problem("key-changed", 400, "The key has changed on its way")
 BAD_PARAMETER: Final = Problem("bad-parameter", 400, "A parameter is wrong")
 BAD_HEADER: Final = Problem("bad-header", 400, "A header is wrong")
 TLS_REQUIRED: Final = Problem("tls-required", 400, "The connection must use TLS")

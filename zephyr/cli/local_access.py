@@ -28,7 +28,6 @@ def local_trust(settings: Settings, ca: str) -> ssl.SSLContext:
         return ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context = tls_context(ca or settings.tls_cert)
     context.check_hostname = False
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     return context
 
 

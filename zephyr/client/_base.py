@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import json
 from collections.abc import Callable, Coroutine, Iterable
-from typing import TYPE_CHECKING, Any, ClassVar, Generic, ParamSpec, TypeAlias, TypeVar, overload
+from typing import TYPE_CHECKING, Any, ClassVar, Generic, NoReturn, ParamSpec, TypeAlias, TypeVar, overload
 
 from zephyr.client._cached import CachedArguments, CachedFunction, CachedOptions, Decorator
 from zephyr.client._hooks import Hook, Observer
@@ -104,6 +104,13 @@ class BaseClient(Generic[Done, AnyLock]):
     def stats(self) -> Stats:
         """Return the counts of this client's reads, of `get_or_set` and of its cached functions."""
         return self._observer.stats()
+
+    def __reduce__(self) -> NoReturn:
+        """Refuse to be pickled or copied, because a pickle would carry the token. Raises TypeError."""
+        raise TypeError(
+            f"a ZephyrCache {type(self).__name__} cannot be pickled or copied: make one in each process, for example "
+            "at the top of a module, and send the other process only keys or a cached function"
+        )
 
     def _end_background(self) -> None:
         """End the probing of an outage, and the stream of the near cache."""

@@ -5,10 +5,12 @@ from __future__ import annotations
 import functools
 import inspect
 import json
+from collections import defaultdict
 from collections.abc import Callable, Iterable
 from itertools import chain, combinations, islice
 from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypedDict, TypeVar, overload
 
+from zephyr.client._argument_classes import ArgumentClasses
 from zephyr.client._argument_types import ArgumentTypes
 from zephyr.client._definitions import FirstArgument, signature_of
 from zephyr.client._hooks import Observer, with_near_hits
@@ -162,6 +164,8 @@ class Decorator:
         self._is_async = is_async
         self._functions: dict[str, tuple[Callable[..., object], object]] = {}
         """Name -> the function, and the `_run_of` its module."""
+        self._classes: defaultdict[str, ArgumentClasses] = defaultdict(ArgumentClasses)
+        """By the name of a function, which may be defined many times."""
 
     def wrap(
         self,
@@ -173,7 +177,7 @@ class Decorator:
         """Return a real function, so that frameworks can inspect it. Raises TypeError or ValueError."""
         self._check(function)
         name = getattr(function, "__qualname__", "the function") if options.key else self._name(function)
-        keys, stats, policy = _Keys(function, name, options), Stats(), options.policy
+        keys, stats, policy = _Keys(function, name, options, self._classes[name]), Stats(), options.policy
         serializer = TypedJson(function, name) if options.is_typed else policy.serializer
         policy = policy.for_function(name, serializer, takes_copies=options.near is not False)
 
@@ -258,8 +262,11 @@ def _near_awaitable(
 class _Keys:
     """Derives cache keys from the arguments of one function."""
 
-    def __init__(self, function: Callable[..., object], name: str, options: CachedOptions) -> None:
+    def __init__(
+        self, function: Callable[..., object], name: str, options: CachedOptions, classes: ArgumentClasses
+    ) -> None:
         self._function, self._name, self._key, self._ignored = function, name, options.key, options.ignored
+        self._met_classes = classes
         self._signature = signature_of(function)
         self._first_argument = FirstArgument(function, self._signature, has_key=bool(self._key), ignored=self._ignored)
         parameters = self._signature.parameters.values()
@@ -282,14 +289,17 @@ class _Keys:
         defaults = [item.default for item in self._signature.parameters.values() if item.default is not item.empty]
         return not (self._key or self._ignored) and all(type(item) in (*ATOMS, float) for item in defaults)
 
-    def of_call(self, args: tuple[Any, ...], kwargs: dict[str, Any], *, warns: bool = True) -> bytes:
-        """Return the key of a call. Raises TypeError."""
-        key = self._key
+    def of_call(
+        self, args: tuple[Any, ...], kwargs: dict[str, Any], *, warns: bool = True, is_call: bool = True
+    ) -> bytes:
+        """Return the key of a call. Unless it `is_call`, any class is accepted. Raises TypeError."""
+        key, classes = self._key, self._met_classes if is_call else None
         if self._is_plain and not kwargs and len(args) == len(self._parameters):  # Binding takes a tenth of a hit.
             if warns and not all(map(isinstance, args, self._classes)):
                 self._types.check(dict(zip(self._parameters, args, strict=True)))
-            text = key(*args) if key else self._of_arguments(dict(zip(self._parameters, args, strict=True)))
-            return shortened(to_bytes(text))
+            if key:
+                return shortened(to_bytes(key(*args)))
+            return self._of_arguments(dict(zip(self._parameters, args, strict=True)), classes)
         try:
             call = (self._signature.bind_partial if self._ignored else self._signature.bind)(*args, **kwargs)
         except TypeError:
@@ -299,9 +309,11 @@ class _Keys:
         if warns:
             self._types.check(call.arguments)
         call.apply_defaults()
-        return shortened(to_bytes(key(*call.args, **call.kwargs) if key else self._of_arguments(call.arguments)))
+        if key:
+            return shortened(to_bytes(key(*call.args, **call.kwargs)))
+        return self._of_arguments(call.arguments, classes)
 
-    def _of_arguments(self, arguments: dict[str, Any]) -> str:
+    def _of_arguments(self, arguments: dict[str, Any], classes: ArgumentClasses | None) -> bytes:
         """Return the key for arguments by name. Only ignored arguments may be missing."""
         if ignored := self._ignored:
             if missing := [name for name in self._parameters if name not in arguments and name not in ignored]:
@@ -309,11 +321,11 @@ class _Keys:
             arguments = {name: value for name, value in arguments.items() if name not in ignored}
             if keywords := arguments.get(self._keywords):
                 arguments[self._keywords] = {name: value for name, value in keywords.items() if name not in ignored}
-        return call_key(self._name, arguments)
+        return call_key(self._name, arguments, classes)
 
     def named(self, /, *args: Any, **kwargs: Any) -> bytes:
         """Return the key for the arguments of `key`. Raises TypeError."""
-        return self.of_call(self._first_argument.checked(args, kwargs), kwargs)
+        return bytes(self.of_call(self._first_argument.checked(args, kwargs), kwargs, is_call=False))
 
     def to_invalidate(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> list[bytes]:
         """Return each key that the arguments of `invalidate` can mean. Raises TypeError.
@@ -332,12 +344,12 @@ class _Keys:
                 if position < len(filled):
                     filled.insert(position, None)
             if len(filled) > len(args):
-                key_of = functools.partial(self.of_call, tuple(filled), keywords, warns=False)
+                key_of = functools.partial(self.of_call, tuple(filled), keywords, warns=False, is_call=False)
                 try:
                     others.append(key_of())
                 except Exception as error:  # noqa: BLE001  # No call can have had these arguments.
                     raise_unless_repeated(error, key_of)
-        return list(dict.fromkeys([self.of_call(args, kwargs, warns=not others), *others]))
+        return list(dict.fromkeys(map(bytes, [self.of_call(args, kwargs, warns=not others, is_call=False), *others])))
 
 
 def _run_of(function: Callable[..., object]) -> object:

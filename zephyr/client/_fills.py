@@ -43,7 +43,8 @@ from functools import partial
 from typing import Any, NamedTuple, TypeAlias
 
 from zephyr.client._interruptions import raise_unless_repeated
-from zephyr.client._outage import Outages, Requests
+from zephyr.client._keys import OrderedKey
+from zephyr.client._outage import OTHER_ORDER_TYPE, Outages, Requests
 from zephyr.client._policy import GRACE_S, Policy, UnstorableError
 from zephyr.client._write_watch import AbandonedWriteError
 from zephyr.client.errors import ClientError, ConditionFailedError, OutcomeUnknownError, RejectedError, UnavailableError
@@ -105,7 +106,7 @@ class Fill:
 
     def __init__(self, outages: Outages, key: Key, policy: Policy, stats: Stats) -> None:
         self._outages = outages
-        self._requests = Requests(outages)
+        self._requests = Requests(outages, order=key.order if type(key) is OrderedKey else "")
         self._key, self._policy, self._stats = key, policy, stats
         self._claim: _Claim | None = None
         self._in_doubt: tuple[_Claim, ...] = ()
@@ -336,7 +337,7 @@ class Fill:
         return entry
 
     def _decoded(self, entry: Entry | Miss) -> Found | None:
-        if isinstance(entry, Miss) or entry.content_type == MARKER_TYPE:
+        if isinstance(entry, Miss) or entry.content_type in (MARKER_TYPE, OTHER_ORDER_TYPE):
             return None
         try:
             return Found(self._policy.decode(entry.value, entry.content_type))
@@ -413,4 +414,4 @@ def _token(body: bytes) -> bytes:
 def _cause(entry: Entry | Miss) -> str:
     if isinstance(entry, Miss):
         return entry.cause
-    return "filling" if _fill_lease(entry) else "unreadable"
+    return {MARKER_TYPE: "filling", OTHER_ORDER_TYPE: "other order"}.get(entry.content_type, "unreadable")

@@ -62,7 +62,8 @@ class _LoopCloser:
         self.loop, self.pid = loop, os.getpid()
         self.drivers: dict[object, Any] = {}
         """The driver of each client."""
-        self._closing: set[asyncio.Task[None]] = set()
+        self._closing: dict[asyncio.Task[None], Driver] = {}
+        """A driver stays here until it is closed, also if its task is cancelled, as `asyncio.run` does at its end."""
         self._close_loop = loop.close
         _CLOSERS[id(loop)] = vars(loop)["close"] = self
 
@@ -95,15 +96,24 @@ class _LoopCloser:
         while self.drivers or self._closing:  # The release of a lock may need a new driver.
             for client in list(self.drivers):
                 self.drop(client)
+            for task in [task for task in self._closing if task.cancelled()]:
+                self._begin_closing(self._closing.pop(task))
             await asyncio.gather(*self._closing)
             await asyncio.sleep(0)  # The tasks leave `_closing` in a callback.
 
     def drop(self, client: object) -> None:
         """Close a driver. A call that begins meanwhile gets a new one."""
         if client in self.drivers:
-            task = self.loop.create_task(self.drivers.pop(client).close())
-            self._closing.add(task)
-            task.add_done_callback(self._closing.discard)
+            self._begin_closing(self.drivers.pop(client))
+
+    def _begin_closing(self, driver: Driver) -> None:
+        task = self.loop.create_task(driver.close())
+        self._closing[task] = driver
+        task.add_done_callback(self._forget)
+
+    def _forget(self, task: asyncio.Task[None]) -> None:
+        if not task.cancelled():
+            del self._closing[task]
 
     def drop_if_idle(self, client: object) -> None:
         """Drop a driver, unless that would break off a call."""

@@ -24,7 +24,7 @@ from zephyr.client._hedging import LookBudget
 from zephyr.client._write_watch import AbandonedWriteError
 from zephyr.client.errors import ClientError, OutcomeUnknownError, RejectedError, UnavailableError
 from zephyr.client.failover import Background, Pause, Steps
-from zephyr.client.messages import Entry, Miss, Response, is_miss
+from zephyr.client.messages import MARKER_TYPE, ORDER_CODING, Entry, Miss, Response, is_miss, order_in
 from zephyr.client.operations import Key, Operations, checked, conditions, entry_of
 from zephyr.system.clock import monotonic_s
 
@@ -39,6 +39,8 @@ REVIVAL_POLLS = 10
 """A call looks so often whether a new prober has closed the breaker, within `SLOW_SHARE` of the timeout."""
 _NO_VERSION = conditions(f'"{"0" * 32}"')
 """A condition that never holds, so that a probe takes the write path but changes nothing."""
+OTHER_ORDER_TYPE = "the result of a call in another order"
+"""Takes the place of a content type. It is never sent."""
 
 log = logging.getLogger(__package__)
 
@@ -183,18 +185,25 @@ class Requests:
     Their failures together take at most one timeout. Each method may raise ClientError.
     """
 
-    def __init__(self, outages: Outages, *, opens_breakers: bool = True) -> None:
+    def __init__(self, outages: Outages, *, opens_breakers: bool = True, order: str = "") -> None:
+        """`order` is that of an `OrderedKey`."""
         outages.follow_redirect()
-        self._outages, self._opens_breakers = outages, opens_breakers
+        self._outages, self._opens_breakers, self._order = outages, opens_breakers, order
         self._lost_s = 0.0
 
     def read(self, key: Key, *, keeps_copy: bool = False) -> Steps[Entry | Miss]:
-        """Return what a key holds, even if that is a fill lease."""
-        return entry_of((yield from self._send("GET", key, {}, keeps_copy=keeps_copy)))
+        """Return what a key holds, even if that is a fill lease. A result for another order has `OTHER_ORDER_TYPE`."""
+        response = yield from self._send("GET", key, {}, keeps_copy=keeps_copy)
+        found, coding = entry_of(response), response.headers.get("content-encoding")
+        if not (coding or self._order) or isinstance(found, Miss) or found.content_type == MARKER_TYPE:
+            return found
+        return found if order_in(coding) == self._order else found._replace(content_type=OTHER_ORDER_TYPE)
 
     def put(self, key: Key, body: bytes, content_type: str, ttl_s: float | None, etag: str | None) -> Steps[str]:
         """Replace one version, or without `etag` a missing key. Return the new ETag."""
         headers = {"Content-Type": content_type, **conditions(etag, None if etag else "*")}
+        if self._order and content_type != MARKER_TYPE:
+            headers["Content-Encoding"] = ORDER_CODING + self._order
         return (yield from self._send("PUT", key, headers, body=body, ttl=ttl_s)).headers.get("etag", "")
 
     def delete(self, key: Key, etag: str) -> Steps[object]:

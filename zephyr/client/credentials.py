@@ -36,13 +36,14 @@ def renewed(tls: ssl.SSLContext | None, ca: Authorities | None) -> ssl.SSLContex
 
 
 def tls_context(ca: Authorities | None) -> ssl.SSLContext:
-    """Trust a PEM file, or else the system's authorities. None stands for `ZEPHYR_CA`. Raises ValueError."""
+    """Trust each certificate in a PEM file, or else the system's. None stands for `ZEPHYR_CA`. Raises ValueError."""
     if isinstance(ca, ssl.SSLContext):
         return ca
     path = _path(ca)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT) if path else ssl.create_default_context()
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # A team often has its issuing CA, and not the root above it.
     if not path:
-        return ssl.create_default_context()
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        return context
     try:
         with Path(path).expanduser().open("rb") as file:
             context.load_verify_locations(cadata=decode_pem(file.read(PEM_BYTES_MAX + 1)).decode())

@@ -19,6 +19,13 @@ NODE_HEADER = "x-zephyr-coordinator"
 TEXT_TYPE = "text/plain; charset=utf-8"
 MARKER_TYPE = "application/vnd.zephyr.fill"
 """The content type of a fill lease, which a key holds while `get_or_set` computes its value."""
+ORDER_CODING = "zephyr-order-"
+"""With a digest after it, this `Content-Encoding` records the order of a cached call's dicts. It changes no byte.
+
+No other header would do: clients of 0.10 need the exact content type, and a batch does not return `Cache-Control`.
+"""
+CHECKSUM_HEADER = "X-Zephyr-Path-Checksum"
+"""The CRC-32 of the decoded path, by which a node notices that a proxy has changed a key."""
 _REJECTIONS = {401: AccessDeniedError, 403: AccessDeniedError, 412: ConditionFailedError}
 _TARGET_REFUSALS = (400, 414, 431)
 """How proxies refuse a path that they dislike, or that is too long."""
@@ -183,3 +190,8 @@ def is_miss(response: Response) -> bool:
     return response.status == 404 and (
         b'"urn:zephyr:problem:not-found"' in response.body or "x-zephyr-miss" in response.headers
     )
+
+
+def order_in(coding: str | None) -> str:
+    """Return the order that a value's `Content-Encoding` records. It is empty for the sorted one."""
+    return coding.partition(ORDER_CODING)[2].partition(",")[0] if coding else ""

@@ -10,7 +10,7 @@ import re
 import sys
 import warnings
 from base64 import b64encode
-from binascii import a2b_base64
+from binascii import a2b_base64, crc32
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import timedelta
 from functools import partial
@@ -23,7 +23,18 @@ from zephyr.client._routing import Router
 from zephyr.client.credentials import Authorities, bearer, renewed, tls_context
 from zephyr.client.errors import ClientError, ConditionFailedError, OutcomeUnknownError, UnavailableError
 from zephyr.client.failover import Attempts, Steps
-from zephyr.client.messages import MARKER_TYPE, TEXT_TYPE, Entry, KeyRead, Miss, Request, Response, Stats, is_miss
+from zephyr.client.messages import (
+    CHECKSUM_HEADER,
+    MARKER_TYPE,
+    TEXT_TYPE,
+    Entry,
+    KeyRead,
+    Miss,
+    Request,
+    Response,
+    Stats,
+    is_miss,
+)
 from zephyr.client.urls import DEFAULT_URL, REDIRECTS, Url, parse_urls
 from zephyr.text.readers import unquoted
 
@@ -51,6 +62,8 @@ _QUOTED = [quote(bytes([byte]), safe="") for byte in range(256)]
 _TARGET = re.compile(r"(/[!-~]*)?")
 _TOKEN = re.compile(r"[-\w!#$%&'*+.^`|~]+", re.ASCII)
 _LINE_BREAK = re.compile(r"[\r\n\0]")
+_KEY_PATH = re.compile(r"/(kv|cluster/explain)/[^?]+")
+_KV_CHECKSUM = crc32(b"/kv/")
 
 Key: TypeAlias = str | bytes
 Value: TypeAlias = str | bytes | bytearray | memoryview
@@ -295,7 +308,8 @@ class Operations:
         read = KeyRead(encoded := to_bytes(key), r)
         path = key_path(encoded)
         target = self._target(path) if r is None else self._target(path, r=r)
-        request = Request("GET", target, None, self._credentials, timeout_s, read=read)
+        headers = {**self._credentials, CHECKSUM_HEADER: str(crc32(encoded, _KV_CHECKSUM))}
+        request = Request("GET", target, None, headers, timeout_s, read=read)
         return self.nodes.exchange(self._attempts(request, give_up_at_s))
 
     # --- fill leases: a key that is being filled counts as missing ----------------------------------
@@ -464,8 +478,9 @@ class Operations:
         for name, text in request.headers.items():
             if _LINE_BREAK.search(text):
                 raise ValueError(f"{name} cannot contain a line break or NUL")
-        if self._credentials:
-            request = request._replace(headers={**self._credentials, **request.headers})
+        path = _KEY_PATH.match(request.target)
+        checksum = {CHECKSUM_HEADER: str(crc32(unquote_to_bytes(path[0])))} if path else {}
+        request = request._replace(headers={**self._credentials, **checksum, **request.headers})
         attempts = self._attempts(request, give_up_at_s, may_abandon=may_abandon)
         steps = self.nodes.exchange(attempts)
         return writing(steps, request.target, keys) if request.is_write else steps

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import codecs
 import functools
 import re
 from binascii import b2a_base64
@@ -53,6 +54,9 @@ class Url(NamedTuple):
 @functools.lru_cache(maxsize=1024)
 def _authority(scheme: str, host: str, port: int) -> str:
     return format_address(host, port).removesuffix(f":{SCHEME_PORTS[scheme]}")
+
+
+codecs.lookup("idna")  # Sockets need it too, and Python can no longer import it for a call at its exit.
 
 
 @functools.lru_cache(maxsize=ADDRESSES_MAX)

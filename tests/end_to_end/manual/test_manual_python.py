@@ -12,13 +12,15 @@ import runpy
 import socket
 import subprocess
 import sys
+from datetime import date
+from decimal import Decimal
 from types import ModuleType, SimpleNamespace
 
 import pytest
 from aiohttp.test_utils import TestClient, TestServer
 
 from tests.support.clients.lone_client import refusing_url, run
-from tests.support.manual import FENCE, ROOT, assert_shown, blocks, on_these, steps, typed
+from tests.support.manual import FENCE, ROOT, assert_shown, blocks, on_these, section, steps, typed
 from tests.support.waiting import block_until
 from zephyr.local.etcd import free_port
 
@@ -38,8 +40,13 @@ def shop(cache, monkeypatch):
     module.cache.close()
 
 
-def test_the_guide_shows_the_real_output_of_all_its_code(shop, lone_node, capsys):
+@pytest.mark.parametrize("missing", ["", "pydantic", "msgspec", "pydantic msgspec"])
+def test_the_guide_shows_the_real_output_of_all_its_code(shop, lone_node, capsys, monkeypatch, missing):
     page = (ROOT / "docs/python.md").read_text().partition("\n## Testing\n")[0]
+    for library in missing.split():
+        monkeypatch.setitem(sys.modules, library, None)
+    if missing == "pydantic msgspec":  # The section says that it needs one of them.
+        page = page.replace(section("docs/python.md", "Typed results"), "")
     page = on_these([lone_node], page).replace("Errno 111", f"Errno {errno.ECONNREFUSED}")
     runner, printed = doctest.DocTestRunner(verbose=False), ""
     with refusing_url() as nobody:
@@ -56,6 +63,14 @@ def test_the_guide_shows_the_real_output_of_all_its_code(shop, lone_node, capsys
                 session.globs = shop
                 assert not runner.run(session, clear_globs=False).failed, capsys.readouterr().out
     assert (runner.tries, printed) == (page.count("\n>>> "), "")
+    if "Invoice" in shop:
+        invoice, surplus = shop["Invoice"], {"due": date(2026, 5, 31), "total": Decimal(1), "unknown": 1}
+
+        @shop["cache"].cached(typed=True)
+        def lossy() -> invoice:
+            return surplus
+
+        assert (lossy(), lossy.stats().errors) == (surplus, 1)
 
 
 @pytest.mark.nightly

@@ -21,7 +21,7 @@ from zephyr.client._hedging import Latency
 from zephyr.client._near.copies import Reading
 from zephyr.client._near.readings import of_refills
 from zephyr.client.failover import Failed, Hedge, Send, Steps
-from zephyr.client.messages import KeyRead, Request, Response
+from zephyr.client.messages import CHECKSUM_HEADER, KeyRead, Request, Response
 
 PAUSE_FIRST_S, PAUSE_MAX_S = 1.0, 60.0
 """Behind a proxy that forbids batches, a client soon tries only one in each of the longest pauses."""
@@ -89,6 +89,7 @@ def _batch(read: Request, keys: Sequence[bytes]) -> Request:
     operations = ",".join([f'{{"op":"get","key":"{name}"}}' for name in names])
     _, separator, query = read.target.partition("?")
     headers = {**read.headers, "Content-Type": "application/json"}
+    del headers[CHECKSUM_HEADER]
     body = f"[{operations}]".encode()
     return Request("POST", f"/batch{separator}{query}", body, headers, read.timeout_s, read=_SEVERAL_KEYS)
 

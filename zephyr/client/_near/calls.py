@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import Any
 
 from zephyr.client._interruptions import raise_unless_repeated
+from zephyr.client._keys import OrderedKey
 from zephyr.client._near.cache import NearCache
 from zephyr.client._near.copies import CLOCK_RATE
 from zephyr.client._near.results import Decoder
@@ -44,20 +45,28 @@ class NearCalls:
                 pass
             except Exception as error:  # noqa: BLE001  # from an argument's `__hash__`
                 raise_unless_repeated(error, functools.partial(remembered, *args, **kwargs))
-        if not key and not (key := self._key_of(args, kwargs)).startswith(self._prefix):
+        if key:
+            copy = self._near.find_key(key, self._stale_s, self._prefix)
+            return key, None if copy is None or copy.order else self._near.maker(copy, self._decoder, self._is_shared)
+        if not (key := self._key_of(args, kwargs)).startswith(self._prefix):
             raise ValueError(f"near is {self._prefix!r}, but the key function has returned a key without that prefix")
-        copy = self._near.find_key(key, self._stale_s, self._prefix)
-        return key, None if copy is None else self._near.maker(copy, self._decoder, self._is_shared)
+        name, order = (bytes(key), key.order) if type(key) is OrderedKey else (key, "")
+        copy = self._near.find_key(name, self._stale_s, self._prefix)
+        if copy is None or copy.order != order:
+            return key, None
+        return key, self._near.maker(copy, self._decoder, self._is_shared)
 
 
 def _remembering(key_of: KeyOf) -> Callable[..., bytes]:
-    """Return a quick `key_of` for small and plain arguments. It raises for others, which it must not keep."""
+    """Return a quick `key_of` for small, plain and sorted arguments. It raises for others, and keeps none of them."""
 
     @functools.lru_cache(REMEMBERED_KEYS_MAX, typed=True)  # 1 and True are equal, but have different keys.
     def remembered(*args: Any, **kwargs: Any) -> bytes:
         values = (*args, *kwargs.values())
         if not ATOMS.issuperset(map(type, values)) or sum(map(sys.getsizeof, values)) > ARGUMENTS_BYTES_MAX:
             raise LookupError
-        return key_of(args, kwargs)
+        if type(key := key_of(args, kwargs)) is OrderedKey:
+            raise LookupError
+        return key
 
     return remembered

@@ -48,14 +48,16 @@ class Reading(NamedTuple):
     content_type: str = ""
     version: str = ""
     ttl_s: float = inf
+    order: str = ""
+    """The order that the result of a cached function records (`zephyr.client._keys`)."""
 
 
 class Copy:
     """A value or a miss. Until its read has ended, it is only a reservation."""
 
     __slots__ = (
-        "body", "content_type", "decoded", "expires_s", "is_used", "key", "read_s", "size_bytes", "unused_refills",
-        "version",
+        "body", "content_type", "decoded", "expires_s", "is_used", "key", "order", "read_s", "size_bytes",
+        "unused_refills", "version",
     )  # fmt: skip
 
     def __init__(self, key: bytes, read_s: float) -> None:
@@ -63,7 +65,7 @@ class Copy:
         self.read_s = read_s
         self.expires_s = -inf
         self.body: bytes | None = None
-        self.content_type = self.version = ""
+        self.content_type = self.version = self.order = ""
         self.decoded: tuple[object, Callable[[], Any] | None] = Copy, None
         """Who has last decoded the value, and what gives that reader's callers their result."""
         self.size_bytes = 0
@@ -128,7 +130,7 @@ class Copies:
         if reading is None or size_bytes > self._bytes_max * LARGEST_SHARE:
             self.drop(copy.key)
             return
-        copy.body, copy.content_type, copy.version, ttl_s = reading
+        copy.body, copy.content_type, copy.version, ttl_s, copy.order = reading
         copy.expires_s = copy.read_s + ttl_s * CLOCK_RATE - CLOCK_JUMP_S  # Last, because this lets `find` serve it.
         self._resize(copy, size_bytes)
 

@@ -10,7 +10,7 @@ from typing import Any
 from zephyr.client._near.copies import Reading
 from zephyr.client._near.events import VERSION
 from zephyr.client.errors import ClientError
-from zephyr.client.messages import MARKER_TYPE, NODE_HEADER, Response, is_miss
+from zephyr.client.messages import MARKER_TYPE, NODE_HEADER, Response, is_miss, order_in
 
 _CACHE_REPORTS = ("cache-status", "x-cache", "x-cache-status")
 _FROM_CACHE = re.compile(r"hit|stale|updating", re.IGNORECASE)
@@ -31,7 +31,9 @@ def of_key(response: Response) -> list[Reading | None]:
     if response.status != 200 or not (ttl is None or _TTL.fullmatch(ttl)):
         return [None]
     content_type, etag = headers.get("content-type", ""), headers.get("etag", "")
-    return [_value(response.body, content_type, etag, inf if ttl is None else int(ttl))]
+    return [
+        _value(response.body, content_type, etag, inf if ttl is None else int(ttl), headers.get("content-encoding"))
+    ]
 
 
 def of_batch(response: Response) -> list[Reading | None]:
@@ -67,6 +69,8 @@ def _as_response(row: Any, batch: Response) -> Response | None:
         headers["x-zephyr-ttl"] = str(int(row["ttl"]))
     headers["content-type"] = str(row["content_type"])
     headers["etag"] = str(row["etag"])
+    if "content_encoding" in row:
+        headers["content-encoding"] = str(row["content_encoding"])
     return Response(200, headers, b64decode(row["value"]), batch.url)
 
 
@@ -78,14 +82,14 @@ def _of_row(row: Any) -> Reading | None:
     if row["status"] != 200:
         return None
     ttl_s = inf if row["ttl"] is None else float(row["ttl"])
-    return _value(b64decode(row["value"]), row["content_type"], row["etag"], ttl_s)
+    return _value(b64decode(row["value"]), row["content_type"], row["etag"], ttl_s, row.get("content_encoding"))
 
 
-def _value(body: bytes, content_type: str, etag: str, ttl_s: float) -> Reading | None:
+def _value(body: bytes, content_type: str, etag: str, ttl_s: float, coding: str | None) -> Reading | None:
     version = VERSION.search(etag)  # A proxy that compresses adds to the ETag.
     if version is None or content_type == MARKER_TYPE or not ttl_s > 0:
         return None
-    return Reading(body, content_type, version[0], ttl_s)
+    return Reading(body, content_type, version[0], ttl_s, order_in(coding))
 
 
 def _is_first_hand(response: Response) -> bool:
