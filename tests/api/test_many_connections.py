@@ -20,7 +20,7 @@ async def test_the_accept_queue_is_as_long_as_linux_allows_by_default():
     async with serving() as served:
         bound = socket.socket()
         bound.bind(("127.0.0.1", 0))
-        served.api.listener.listen(bound, None)
+        served.api.listener.listen(bound, None, "http")
         [backlog] = struct.unpack("28xI", bound.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 32))
     assert backlog >= min(4096, system_backlog())
 

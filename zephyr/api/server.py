@@ -74,7 +74,7 @@ class HttpApi:
             sockets.append(await open_listener(replace(settings, http=shared), "http", is_shared=True))
         await self.pages.start()
         for bound in sockets:
-            self.listener.listen(bound, self.connection)
+            self.listener.listen(bound, self.connection, "http")
         host, port, *_ = sockets[0].getsockname()
         self.bound_address = format_address(host, port)
 

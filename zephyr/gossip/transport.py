@@ -24,6 +24,7 @@ from contextlib import ExitStack, suppress
 from typing import Any
 
 from zephyr.config import Settings, is_unspecified, parse_address
+from zephyr.errors import ConfigError
 from zephyr.gossip.endpoint import Endpoint, GossipHost
 from zephyr.gossip.envelope import Envelope
 from zephyr.gossip.streams import STREAMS_SERVED_MAX, StreamClient, StreamServer
@@ -36,7 +37,7 @@ from zephyr.protocol.events import (
     SendDatagram,
 )
 from zephyr.protocol.model import Address
-from zephyr.system.addresses import open_socket, preferred, refusal
+from zephyr.system.addresses import listen, open_socket, preferred, refusal
 from zephyr.system.dns import Resolver, resolve_seeds
 
 PORT_TRIES = 16
@@ -78,9 +79,9 @@ class GossipTransport:
         try:
             literal = preferred(await self._endpoint.resolver.addresses(host))
             datagrams, listener = _bind_both(literal, port)
-        except OSError as error:
+        except (OSError, ConfigError) as error:
             await self._endpoint.resolver.close()
-            raise refusal(self._settings, "gossip", error) from None
+            raise refusal(self._settings, "gossip", error) if isinstance(error, OSError) else error from None
         families = {datagrams.family} | ({socket.AF_INET} if is_unspecified(literal) else set())
         self._endpoint.attach(asyncio.get_running_loop(), families)
         self._datagrams, self._server = Datagrams(self._endpoint, datagrams), StreamServer(self._endpoint, listener)
@@ -144,10 +145,10 @@ class GossipTransport:
 def _bind_both(host: str, port: int) -> tuple[socket.socket, socket.socket]:
     """Bind a datagram socket and a listening socket to the same address. Port 0 lets the system choose.
 
-    Raises OSError.
+    Raises OSError or ConfigError.
     """
     for _ in range(PORT_TRIES - 1 if port == 0 else 0):
-        with suppress(OSError):
+        with suppress(OSError, ConfigError):
             return _bind_once(host, port)
     return _bind_once(host, port)
 
@@ -156,7 +157,7 @@ def _bind_once(host: str, port: int) -> tuple[socket.socket, socket.socket]:
     with ExitStack() as stack:
         listener = stack.enter_context(open_socket(socket.SOCK_STREAM, host, port))
         # Two programs may bind a port, but only one may listen. So this node listens before anyone learns of the port.
-        listener.listen(STREAMS_SERVED_MAX)
+        listen(listener, STREAMS_SERVED_MAX, "gossip")
         datagrams = stack.enter_context(open_socket(socket.SOCK_DGRAM, host, listener.getsockname()[1]))
         datagrams.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BUFFER_BYTES)
         stack.pop_all()

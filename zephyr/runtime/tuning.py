@@ -35,7 +35,7 @@ def with_connection_limit(settings: Settings, system_bytes: int) -> tuple[Settin
     if allowed is not fitted:
         return allowed, LimitOrigin("open-files", asked)
     if fitted is not settings:
-        is_default = asked == default_connections(settings.memory, Settings().connections_max)
+        is_default = asked in (usual := Settings().connections_max, default_connections(settings.memory, usual))
         return fitted, LimitOrigin("tls-memory", None if is_default else asked)
     return settings, LimitOrigin()
 

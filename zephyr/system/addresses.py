@@ -92,6 +92,17 @@ async def open_listener(settings: Settings, name: str, *, is_shared: bool = Fals
         raise refusal(settings, name, error) from None
 
 
+def listen(bound: socket.socket, backlog: int, setting: str) -> None:
+    """Listen at a bound socket. Raises ConfigError with one line, which names the setting.
+
+    Linux lets several sockets bind one port until one of them listens, so only this call really takes the port.
+    """
+    try:
+        bound.listen(backlog)
+    except OSError as error:
+        raise _refusal(setting, setting, format_address(*bound.getsockname()[:2]), error) from None
+
+
 def check_listener(settings: Settings, name: str) -> None:
     """Raise ConfigError if a listener cannot bind its address. This blocks, and is for a process that will fork.
 
@@ -115,10 +126,13 @@ def preferred(hosts: Sequence[str]) -> str:
 
 def refusal(settings: Settings, name: str, error: OSError) -> ConfigError:
     """Return the error that explains why a listener cannot bind its address."""
-    address = getattr(settings, name)
+    return _refusal(name, _setting_of_host(settings, name), getattr(settings, name), error)
+
+
+def _refusal(name: str, of_host: str, address: Address, error: OSError) -> ConfigError:
     if error.errno == errno.EADDRINUSE:
         return PortTakenError(f"{flag(name)}: {address} is taken by another program")
-    return ConfigError(f"{flag(_setting_of_host(settings, name))}: cannot listen at {address}: {error_name(error)}")
+    return ConfigError(f"{flag(of_host)}: cannot listen at {address}: {error_name(error)}")
 
 
 def _setting_of_host(settings: Settings, name: str) -> str:

@@ -70,7 +70,7 @@ class RedisApi(RedisServerState):
 
     def listen(self, bound: socket.socket, port: PortSetting = "redis") -> None:
         """Accept Redis clients at a bound socket."""
-        self.listener.listen(bound, partial(RedisConnection, self, port=port))
+        self.listener.listen(bound, partial(RedisConnection, self, port=port), port)
 
     def connect(self, node: NodeView, tell: Callable[[list[NodeId], int, Fields], None]) -> None:
         """Begin to talk to a node's peers. `tell` sends them a request that gets no reply."""
