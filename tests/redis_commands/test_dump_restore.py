@@ -35,7 +35,17 @@ def test_the_largest_hash_can_be_restored():
     "payload",
     [
         *(b"", STRING + bytes(4)),
-        *map(sealed, [b"", b"Zx", b"Zh\x80", HASH[:-1], b"Zs" + bytes(101), b"Zh\x81\xc4\x00\xc4\x5d" + bytes(93)]),
+        *map(
+            sealed,
+            [
+                b"",
+                b"Zx",
+                b"Zh\x80",
+                HASH[:-1],
+                b"Zs" + bytes(101),
+                b"Zh\x82\xc4\x01f\xc4\x00\xc4\x00\xc4\x58" + bytes(88),
+            ],
+        ),
     ],
 )
 def test_a_damaged_or_oversized_payload_changes_nothing(payload):

@@ -136,3 +136,15 @@ async def test_the_diagnosis_learns_which_refusals_a_group_would_mend(served, re
 
 def error_rows(served):
     return [row.detail for row in served.api.commands.counts.error_stats.rows()]
+
+
+@pytest.mark.parametrize(("database", "prefix"), [(0, ""), (0, "{t}"), (16, "")])
+@pytest.mark.parametrize(
+    "deletion", ["for _, key in ipairs(keys) do redis.call('DEL', key) end", 'redis.call("unlink", unpack(keys))']
+)
+async def test_a_script_that_deletes_the_keys_of_a_tag_is_not_sent_to_a_group(redis, database, prefix, deletion):
+    tag, pages = f"{prefix}tag", [f"{prefix}page:{number}" for number in range(3)]
+    await redis(f"SELECT {database}", ["SADD", tag, *pages], *[["SET", page, "x"] for page in pages])
+    refusal = await redis(*script(f"local keys = redis.call('SMEMBERS', KEYS[1]) {deletion}", tag))
+    assert ("with SMEMBERS, and send DEL" in refusal, "database 16" in refusal) == (True, False)
+    assert await redis(["DEL", *await redis(["SMEMBERS", tag])]) == len(pages)

@@ -344,6 +344,11 @@ def test_no_key_and_no_address_is_a_label():
     assert labels.isdisjoint({"key", "client", "address", "ip", "path", "url"})
 
 
+def test_a_scraper_that_prefers_a_later_openmetrics_is_told_the_version_that_it_gets():
+    accept = "application/openmetrics-text;escaping=allow-utf-8; version=2.0.0;q=0.6,text/plain;version=0.0.4;q=0.2"
+    assert complete().exposition(accept)[1].startswith("application/openmetrics-text; version=1.0.0;")
+
+
 def test_both_formats_of_prometheus_are_spoken():
     metrics = complete()
     plain, plain_type = metrics.exposition("text/plain")

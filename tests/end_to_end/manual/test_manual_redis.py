@@ -64,6 +64,14 @@ def test_a_program_prints_what_its_page_shows(nodes, page, heading):
     assert subprocess.check_output(command, text=True, timeout=NEVER_S) == shown
 
 
+def test_the_settings_for_django_with_sentinel_work(nodes):
+    pytest.importorskip("django_redis")
+    [settings] = blocks("docs/redis.md", "Django with Sentinel", "python")
+    use = "from django.conf import settings; settings.configure(CACHES=CACHES); from django.core.cache import cache"
+    program = f"{with_ports_of(nodes, settings)}\n{use}\ncache.set('django', 7)\nprint(cache.get('django'))"
+    assert subprocess.check_output([sys.executable, "-c", program], text=True, timeout=NEVER_S) == "7\n"
+
+
 def test_a_script_with_keys_of_different_slots_runs_if_it_sends_no_command(nodes):
     with redis.Redis(port=nodes[0].redis_port) as client:
         assert client.eval("return 1", 2, "visits", "likes") == 1

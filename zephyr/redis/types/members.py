@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from msgspec.msgpack import encode
 
+from zephyr.config import KEY_BYTES_MAX
 from zephyr.redis.arguments import INTEGER_MAX, SYNTAX_ERROR, integer
 from zephyr.redis.draft import Draft
 from zephyr.redis.replies import ITEM_BYTES, Array, CommandError, PackedItems, Reply, packed_bytes, reply_bytes
@@ -41,7 +42,7 @@ def put_all(key: Draft, members: Members, changes: dict[bytes, bytes]) -> Work[i
     kind, more_bytes, added = members.kind, 0, 0
     for member, value in changes.items():
         old, item_bytes = members.get(member), kind.item_bytes(member, value)
-        key.check_size(ITEM_BYTES + item_bytes)
+        key.check_size(len(member) + len(value) - min(len(member), len(value), KEY_BYTES_MAX))  # A name is free.
         more_bytes += item_bytes - (0 if old is None else kind.item_bytes(member, old))
         added += old is None
         if key.pauses(ITEM_WORK):
@@ -168,19 +169,19 @@ def packing(key: Draft, collection: Collection) -> Work[bytes]:
     if collection.kind.value_type is ValueType.ZSET:
         for some_keys in rank_pieces(collection, 0, collection.count()):
             size_bytes += sum(map(packed_bytes, some_keys))
-            key.check_size(size_bytes)
+            key.check_size(size_bytes - collection.free_bytes())
             sort_keys += some_keys
             if key.pauses(len(some_keys) * ITEM_WORK):
                 yield
     else:
         for some_items in item_pieces(collection, 0, collection.count()):
             size_bytes += sum([collection.kind.item_bytes(member, value) for member, value in some_items.items()])
-            key.check_size(size_bytes)
+            key.check_size(size_bytes - collection.free_bytes())
             items.update(some_items)
             if key.pauses(2 * len(some_items) * ITEM_WORK):
                 yield
     packed = encode(sort_keys) if sort_keys else collection.kind.encode(items)
-    key.check_size(ITEM_BYTES + len(packed))
+    key.check_size(ITEM_BYTES + len(packed) - collection.free_bytes())
     return packed
 
 

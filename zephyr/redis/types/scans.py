@@ -53,7 +53,9 @@ def _options(argv: tuple[bytes, ...], *, is_hash: bool) -> tuple[bytes, int, boo
     pattern, count, has_values = b"*", PAGE_COUNT, True
     rest = iter(argv)
     for option in map(bytes.lower, rest):
-        if is_hash and option == NO_VALUES:
+        if option == NO_VALUES:
+            if not is_hash:
+                raise CommandError("ERR NOVALUES option can only be used in HSCAN")
             has_values = False
         elif option not in (b"match", b"count") or (argument := next(rest, None)) is None:
             raise CommandError(syntax_error(option) if option == b"noscores" else SYNTAX_ERROR)
