@@ -61,7 +61,7 @@ async def test_the_pages_show_the_node():
         assert (await client.ask("GET", "/debug/ring?key=%")).status == 400
         assert (await client.ask("GET", "/debug/ring?key=")).status == 404
         for _ in range(20):
-            node.store.hot_keys.see(b"a b")
+            node.store.hot_keys.see(b"a b", 1 << 46)
         assert await page("/debug/hotkeys") == {"node": "n1", "keys": [{"key": "a%20b", "share": 1.0}]}
         events = (await page("/debug/timeline"))["events"]
         assert [event["kind"] for event in events] == [entry.kind for entry in node.timeline]
@@ -76,7 +76,7 @@ async def test_the_root_points_to_the_debug_page():
     async with serving() as served:
         client = await served.connect()
         answer = await client.ask("GET", "/")
-        assert (answer.status, answer.headers.get("location")) == (302, "/debug")
+        assert (answer.status, answer.headers.get("location")) == (302, "debug")
         assert b"/debug" in answer.body, "curl does not follow redirects"
 
 

@@ -97,6 +97,7 @@ def test_every_parameter_under_kv_is_described(method):
     assert {item["name"] for item in parameters if item["in"] == "header"} == {
         "If-Match",
         "If-None-Match",
+        "X-Zephyr-Path-Checksum",
         "X-Zephyr-Trace",
     }
 

@@ -170,7 +170,7 @@ async def test_the_command_layer_checks_roles_without_any_front_end(files):
 async def test_monitor_sees_no_key_names(files):
     async with locked(files) as served:
         for _ in range(50):
-            served.node.core.store.hot_keys.see(b"private-name")
+            served.node.core.store.hot_keys.see(b"private-name", 1 << 46)
         client, shown = await served.connect(), set()
         for path in sorted({path for _, path in ROUTE_ROLES if "{" not in path} - {"/debug/events"}):
             for role in ("read", "monitor"):

@@ -190,3 +190,10 @@ def test_a_table_that_is_printed_once_fits_a_terminal(node, capfdbinary, monkeyp
     code, out, _ = run(capfdbinary, "top", "--show", table, "--interval", "1ms")
     lines = out.decode().splitlines()
     assert (code, max(map(len, lines)) <= 80, any(words in line for line in lines)) == (0, True, True), lines
+
+
+def test_a_row_for_programs_has_the_hottest_key_of_its_node():
+    one, table = node("n1"), NodeTable()
+    one["info"] |= {"hot_keys": {"user%3A1": 0.6, "other": 0.1}, "hot_key_ratio": 0.6}
+    table.take(answer(0, one, node("n2")), None)
+    assert [(row.hot_key, row.hot_key_ratio) for row in table.shown()] == [("user:1", 0.6), (None, None)]

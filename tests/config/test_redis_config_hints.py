@@ -81,7 +81,7 @@ def test_the_password_of_a_redis_image_gets_only_a_warning_that_does_not_show_it
 
 
 def test_a_node_starts_despite_such_a_password_and_logs_the_warning(capsys, monkeypatch):
-    monkeypatch.setattr("zephyr.cli._run", lambda _settings: 0)
+    monkeypatch.setattr("zephyr.cli._run", lambda _changed, _settings: 0)
     monkeypatch.setenv("REDIS_PASSWORD", "fish")
     code, _, err = run(capsys, "node", "--log-format=json")
     assert code == 0

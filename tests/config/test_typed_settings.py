@@ -244,7 +244,7 @@ def test_a_repeated_list_flag_keeps_the_last_and_warns(name, capsys):
 
 
 def test_a_node_warns_of_a_repeated_flag_in_the_format_of_its_log(capsys, monkeypatch):
-    monkeypatch.setattr("zephyr.cli._run", lambda _settings: 0)
+    monkeypatch.setattr("zephyr.cli._run", lambda _changed, _settings: 0)
     err = run(capsys, "node", "--log-format=json", "--join=1", "--join=2")[2]
     assert "--join A,B" in json.loads(err)["detail"]
 

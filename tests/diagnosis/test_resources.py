@@ -62,10 +62,21 @@ def test_what_takes_the_cpu_is_named_only_where_it_is_the_cause(cpu_s, requests,
     )  # fmt: skip
     diagnosis = documents.diagnosis(sees_keys=True)
     assert [found["code"] for found in diagnosis.findings] == codes
-    assert "secret" not in str(diagnosis)
+    assert ("secret" in str(diagnosis)) == ("hot-key" in codes)
     assert ("10.0.0.7" in str(diagnosis)) == ("many-handshakes" in codes)
+    for_monitor = documents.diagnosis()
+    assert ([found["code"] for found in for_monitor.findings], "secret" in str(for_monitor)) == (codes, False)
     documents.infos["n2"] = without_key_names(complete(documents.infos["n2"], Info))
-    assert documents.diagnosis() == diagnosis
+    assert documents.diagnosis() == for_monitor
+
+
+def test_the_finding_names_a_hot_key_as_text_and_links_to_it():
+    documents, key = Documents(3), "user%3A%7Bid%7D%60%0A"
+    step = {"seconds": 2.0, "cpu_s": 1.8, "requests": 9000}
+    documents.infos["n2"].update(recent=[step], hot_key_ratio=0.9, hot_keys={f"{key} (database 3)": 0.9})
+    [found] = documents.diagnosis(sees_keys=True).findings
+    assert found["summary"] == "The hot key user:%7Bid%7D%60%0A (database 3) keeps n2 busy"
+    assert f"`/debug#key={key}&database=3`" in found["next_step"]
 
 
 @pytest.mark.parametrize(("cpu_s", "code"), [(0.02, "busy"), (0.2, "hot-key")])

@@ -452,11 +452,23 @@ async def test_files_that_no_node_can_use_any_more_are_removed(folder):
         os.utime(path, (0, time.time() - Settings().tombstone_grace - 1))
     (folder / "recent@dev.state").touch()
     disk = await opened(folder)
-    await disk.remove_abandoned(frozenset({"member"}))
+    await disk.tidy(frozenset({"member"}), is_new_cluster=False)
     await disk.close()
     kept = {"member@dev.state", "running@dev.lock", "recent@dev.state", "old@other.state", "old@dev.txt", "notes.state"}
     assert {path.name for path in folder.iterdir()} == kept
     await running.close()
+
+
+async def test_the_state_of_other_ids_beside_a_new_cluster_is_named_and_stays_at_any_age(folder):
+    disk = await opened(folder)
+    for name in ("n-1@dev.state", "n-2@dev.ring", "member@dev.ring", "torn@dev.lock", "stranger@other.state"):
+        (folder / name).touch()
+        os.utime(folder / name, (0, 0))
+    await disk.tidy(frozenset({"member"}), is_new_cluster=True)
+    await disk.close()
+    [text] = disk.status()[1]
+    assert (text.code, text.endswith("has the state of n-1, n-2")) == ("other-state", True)
+    assert (folder / "n-1@dev.state").exists()
 
 
 @pytest.mark.parametrize(("kind", "expected"), [("tmpfs", True), ("ext4", False)])

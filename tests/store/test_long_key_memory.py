@@ -56,7 +56,7 @@ def test_hot_keys_are_kept_short_and_apart():
         side.put(longest(number), b"v")
         for _ in range(10 * SAMPLED_ONE_IN):
             side.value(longest(number))
-    hot = {key for key, _ in side.store.hot_keys.top(5)}
+    hot = {key for key, _ in side.store.hot_keys.top(5, 0)}
     assert hot == {shown_key(longest(1)), shown_key(longest(2))}
     assert [len(key) < 100 for key in hot] == [True, True]
 

@@ -58,6 +58,9 @@ class NodeRow(NamedTuple):
     lag_s: float | None = None
     silence: str = ""
     """Reason why the node did not answer. Empty if it did."""
+    hot_key: str | None = None
+    hot_key_ratio: float | None = None
+    """The key that the node uses most, if the token may see keys, and its share of all uses."""
 
 
 class Column(NamedTuple):
@@ -104,6 +107,8 @@ def _row(entry: NodeEntry, before: NodeEntry | None, elapsed_s: float) -> NodeRo
         copies_missing=info["slots_pending"],
         ring=views["authority"],
         lag_s=views["gossip"]["event_loop_lag_s"],
+        hot_key=next(map(_hot_key_text, info["hot_keys"]), None),
+        hot_key_ratio=info["hot_key_ratio"] or None,
     )
     then = before["info"] if before else None
     if then is None or then["epoch"] != info["epoch"] or elapsed_s <= 0:
@@ -152,7 +157,7 @@ def quantile_s(durations: Mapping[str, float]) -> float | None:
 
 
 def hot_keys_of(now: Cluster) -> list[tuple[float, str, str]]:
-    """Return (share, key, node) of the hottest keys. Only the owner with the largest share of a key counts."""
+    """Return (share, key, node) of the hottest keys. Only the node with the largest share of a key counts."""
     found: dict[str, tuple[float, str, str]] = {}
     for entry in now["nodes"]:
         for key, share in entry["info"]["hot_keys"].items() if entry["info"] else ():
@@ -181,7 +186,7 @@ class NodeTable:
         self.names = MemberNames()
         self.summary = "asking ..."
         self.hot_keys = ""
-        """The hottest keys. Each has its share of the work of its hottest owner."""
+        """The hottest keys. Each has its share of the work of the node that it burdens most."""
         self.misses: list[str] = []
         self.errors: list[Errors] = []
         self.slow: list[Slow] = []
@@ -249,10 +254,12 @@ class NodeTable:
         free = height - 5 - len(self.misses)
         lists = self.lists(max(free - len(self.shown()), min(2 * LIST_LINES_MIN, height // 3)))
         yield from self.node_lines(max(1, free - len(lists)), width)
-        yield from ((line[:width], "") for line in self.misses)
-        if self.hot_keys:
-            yield f"Hot keys: {self.hot_keys}"[:width], ""
+        yield from ((line[:width], "") for line in self.remarks())
         yield from ((line[:width], style) for line, style in lists)
+
+    def remarks(self) -> list[str]:
+        """Return the lines about misses and hot keys."""
+        return self.misses + ([printable(f"Hot keys: {self.hot_keys}")] if self.hot_keys else [])
 
     def node_lines(self, room: int, width: int) -> Iterator[tuple[str, str]]:
         """Return a heading and the rows of up to `room` nodes, each with its style."""
@@ -330,7 +337,7 @@ def top(interval_s: float, show: str | None, urls: list[str], timeout_s: float, 
         else:
             _print(NodeRow._fields, table.shown(), output, table.names)
         if show is None and output == "table":  # Programs expect one table on stdout.
-            for line in table.misses + [line for line, _ in table.lists(2 * LIST_LINES_MIN)]:
+            for line in table.remarks() + [line for line, _ in table.lists(2 * LIST_LINES_MIN)]:
                 click.echo(line, err=True)
 
 

@@ -275,7 +275,7 @@ KINDS = {
         "Let the client keep its connections open, with one pool or session for all its requests.",
         traits=Trait.NOTICED),
     "hot-key": Kind(
-        "info", "One hot key keeps {nodes} busy", "More nodes would not help, because a key keeps its few owners.",
+        "info", "One hot key keeps {nodes} busy", "More nodes help little, because a key keeps its few owners.",
         "Find the key with `zephyr top`. If it is mostly read, give its clients a near cache. Otherwise split it.",
         traits=Trait.NOTICED),
     "busy": Kind(
@@ -312,6 +312,14 @@ KINDS = {
     "node-drained": Kind(
         "info", "{nodes} [is/are] drained", "The other nodes hold [its/their] keys.",
         "To give [it/them] keys again, run `zephyr drain {id} --undo`."),
+    "database-flushed": Kind(
+        "info", "A whole database was flushed in the last hour", "Its keys miss until they are written again.",
+        "Nothing, if that was intended. Otherwise stop the client that has the token."),
+    "other-state": Kind(
+        "info", "{nodes} [has/have] founded an empty cluster beside the state of other nodes",
+        "The keys in those files miss, and would be out of date if they were loaded later.",
+        "To get them back, stop the cluster, and start it with its former --id and --processes. Otherwise delete the "
+        "files."),
     "node-notice": Kind(
         "info", "{nodes} [has/have] a notice", "", "Run `zephyr doctor` on {nodes}."),
     "data-loss": Kind(

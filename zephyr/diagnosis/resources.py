@@ -3,8 +3,10 @@
 The findings name no key, because the role `monitor` reads them. Clients appear by their address.
 """
 
-from collections.abc import Iterator
+import re
+from collections.abc import Iterator, Mapping
 from typing import NamedTuple
+from urllib.parse import unquote
 
 from zephyr.diagnosis.catalogue import Cause, finding
 from zephyr.diagnosis.load import total_load
@@ -18,6 +20,9 @@ CPU_SHARE = 0.5
 THROTTLED_CPU_SHARE = 0.08
 """The same for a node that is slow. It is just below the least that a container is usually given."""
 HOT_SHARE = 0.5
+KEY_CHARACTERS_MAX = 80
+_HOT_KEY = re.compile(r"(?P<key>[\w.~%-]{1,400})(?: \((?:group in )?database (?P<database>\d+)\))?", re.ASCII)
+_SEPARATOR = re.compile("%(3A|2F|3D|40|2C|28|29)")
 HANDSHAKE_SHARE = 0.5
 """Handshakes for each request. One costs several times as much as a request."""
 EVENTS_MIN_PER_S = 20
@@ -118,11 +123,35 @@ def of_cpu_users(survey: Survey) -> Iterator[Cause]:
                 f"{survey.name(node)} makes {handshakes:.0f} TLS handshakes for {requests:.0f} requests each second, "
                 f"most often with {info['connections']['handshaking_client']}"
             )
-        elif (share := info["hot_key_ratio"]) >= HOT_SHARE and _has_requests(survey):
-            hot[node] = f"One key gets {share:.0%} of the reads and writes of {survey.name(node)}"
-    for code, evidence in (("many-handshakes", shaking), ("hot-key", hot)):
-        if evidence:
-            yield Cause(finding(survey, code, evidence, evidence.values()))
+        elif info["hot_key_ratio"] >= HOT_SHARE and _has_requests(survey):
+            hot[node] = next(iter(info["hot_keys"]), "") if survey.sees_keys else ""
+    if shaking:
+        yield Cause(finding(survey, "many-handshakes", shaking, shaking.values()))
+    if hot:
+        yield Cause(_of_hot_keys(survey, hot))
+
+
+def _of_hot_keys(survey: Survey, hot: Mapping[NodeId, str]) -> Finding:
+    """Name the key of each node, as `/info` writes it. The text is empty for a reader who may not see keys."""
+    evidence = []
+    for node, text in hot.items():
+        share = f"{survey.infos[node]['hot_key_ratio']:.0%} of the reads and writes of {survey.name(node)}"
+        evidence.append(f"The key {_readable(text)} gets {share}" if text else f"One key gets {share}")
+    text, *others = set(hot.values())
+    found = _HOT_KEY.fullmatch(text)
+    if found is None or others:
+        return finding(survey, "hot-key", hot, evidence)
+    link = f"/debug#key={found['key']}" + (f"&database={found['database']}" if found["database"] else "")
+    summary = f"The hot key {_readable(text)} keeps {{nodes}} busy"
+    step = f"Look at it under `{link}`. If it is mostly read, give its clients a near cache. Otherwise split it."
+    return finding(survey, "hot-key", hot, evidence, summary=summary, next_step=step)
+
+
+def _readable(text: str) -> str:
+    """Undo the percent-encoding of the usual separators, and cut a long key. No byte of it can become markup."""
+    key, space, database = text.partition(" ")
+    key = _SEPARATOR.sub(lambda escape: unquote(escape[0]), key)
+    return (key if len(key) <= KEY_CHARACTERS_MAX else f"{key[:KEY_CHARACTERS_MAX]}...") + space + database
 
 
 def _is_short_of_cpu(info: Info, cpu_share: float) -> bool:
@@ -132,5 +161,5 @@ def _is_short_of_cpu(info: Info, cpu_share: float) -> bool:
 
 
 def _has_requests(survey: Survey) -> bool:
-    """Return whether the cluster has a load. A key's share stays after its load has ended."""
+    """Return whether the cluster has a load. A key's share outlasts its load by up to a minute."""
     return (total_load(survey)["requests_per_s"] or 0) >= EVENTS_MIN_PER_S

@@ -38,6 +38,7 @@ class Survey:
 
     def __init__(self, node_id: NodeId, nodes: Sequence[NodeEntry], *, sees_keys: bool = False) -> None:
         self.node_id = node_id
+        self.sees_keys = sees_keys
         self.errors = merged_errors(nodes if sees_keys else map(for_monitor, nodes))
         self.entries = {node["id"]: node for node in nodes}
         self.views = {node["id"]: views for node in nodes if (views := node["views"])}

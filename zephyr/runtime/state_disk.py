@@ -30,6 +30,7 @@ PIECE_BYTES = 4 << 20
 PIECE_MAX_S = 0.1
 """Small entries fill a piece slowly, and saving can end only between two pieces."""
 RELEASE_MAX_S = 1.0
+NAMED_IDS_MAX = 5
 REMOVE_AGAIN_S = 5.0
 PROGRESS_PERIOD_S = 2.0
 HEADROOM_SHARE = 1 / 2
@@ -109,11 +110,20 @@ class StateDisk:
         if self._folder.had_part:
             self._notices.append("its last process exited before it had saved")
 
-    async def remove_abandoned(self, members: frozenset[str]) -> None:
-        """Remove the files that no node can use any more. Those of the ring's members may be current at any age."""
+    async def tidy(self, members: frozenset[str], *, is_new_cluster: bool) -> None:
+        """Remove the files that no node can use any more. Those of the ring's members may be current at any age.
+
+        Beside a new cluster, the files of other ids may be all that is left of the old one. They stay, with a notice.
+        """
         if self._folder is None:
             return
         with contextlib.suppress(OSError):
+            if is_new_cluster and (others := await _call(partial(self._folder.other_ids, members))):
+                named = ", ".join(others[:NAMED_IDS_MAX]) + (" and others" if len(others) > NAMED_IDS_MAX else "")
+                text = f"it founded an empty cluster, although {self._settings.state_dir} has the state of {named}"
+                self._notices.append(notice("other-state", text))
+                log.warning("other-state", detail=f"{text}; has --id or --processes changed?")
+                return
             if removed := await _call(partial(self._folder.remove_abandoned, self._settings.tombstone_grace, members)):
                 log.info("state-files-removed", of=",".join(removed), detail="older than --tombstone-grace")
 

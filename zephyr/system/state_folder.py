@@ -241,13 +241,20 @@ class StateFolder:
 
     def remove_abandoned(self, age_s: float, members: Container[str]) -> list[str]:
         """Remove the files of this cluster's former members that have not run here for `age_s`. Return their ids."""
-        names = {path.stem for path in self._folder.iterdir() if path.suffix in _SUFFIXES}
         removed = []
-        for node_id, _, cluster in sorted(name.partition("@") for name in names - {self.path.stem}):
-            if cluster == self._cluster and node_id not in members and NODE_ID_PATTERN.fullmatch(node_id):
-                with contextlib.suppress(OSError):  # That node runs, or the files are another user's.
-                    removed += [node_id] if self._remove_if_older(f"{node_id}@{cluster}", age_s) else []
+        for node_id in self.other_ids(members, _SUFFIXES):
+            with contextlib.suppress(OSError):  # That node runs, or the files are another user's.
+                removed += [node_id] if self._remove_if_older(f"{node_id}@{self._cluster}", age_s) else []
         return removed
+
+    def other_ids(self, members: Container[str], suffixes: Container[str] = (".state", ".ring")) -> list[str]:
+        """Return the ids that have files for this cluster's name here, and are no members."""
+        names = {path.stem for path in self._folder.iterdir() if path.suffix in suffixes} - {self.path.stem}
+        return [
+            node_id
+            for node_id, _, cluster in sorted(name.partition("@") for name in names)
+            if cluster == self._cluster and node_id not in members and NODE_ID_PATTERN.fullmatch(node_id)
+        ]
 
     def _remove_if_older(self, name: str, age_s: float) -> bool:
         *files, lock = (self._folder / f"{name}{suffix}" for suffix in _SUFFIXES)

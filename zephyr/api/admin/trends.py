@@ -6,17 +6,20 @@ to `zephyr.diagnosis.memory`. The module is pure.
 
 from collections import Counter
 from collections.abc import Iterable, Iterator
+from datetime import UTC, datetime
 
 from zephyr.api.admin.history import MINUTE_STEPS
 from zephyr.documents.info import LoadStep
 from zephyr.documents.notices import notice
-from zephyr.protocol.model import TimelineEntry
+from zephyr.protocol.model import FlushMark, TimelineEntry
+from zephyr.store.record import version_unix_ms
 
 SLOW_S = 0.1
 SLOW_SHARE = 0.01
 SLOW_COUNT = 10
 SUSPICIONS = 10
 RESTARTS = 3
+FLUSH_SHOWN_MS = 3_600_000
 
 
 def of_load(steps: Iterable[LoadStep]) -> Iterator[str]:
@@ -45,3 +48,12 @@ def of_events(timeline: Iterable[TimelineEntry], unix_ms: int) -> Iterator[str]:
     for member in (member for member, count in restarts.items() if count > RESTARTS):
         text = f"saw {member} restart, or return from a long pause, more than {RESTARTS} times in the last hour"
         yield notice("member-flapped", text, member)
+
+
+def of_flushes(marks: Iterable[FlushMark], unix_ms: int) -> Iterator[str]:
+    """Yield a notice for each whole database that was flushed in the last hour, because that is as bad as a loss."""
+    for mark in marks:
+        flushed_ms = version_unix_ms(mark.version)
+        if not mark.prefix and unix_ms - flushed_ms < FLUSH_SHOWN_MS:
+            at = datetime.fromtimestamp(flushed_ms // 1000, UTC)
+            yield notice("database-flushed", f"{mark.text()} at {at:%H:%M:%S} UTC")

@@ -84,6 +84,12 @@ export const RUNBOOK = {
   "started-empty": [
     ["text", "Nothing is broken. The nodes were stopped gracefully, but had nowhere to save their data, so keys miss until they are written again. To keep the data next time, give each node a state folder with `--state-dir`. With Compose, those folders survive `stop`, but not `down`."],
   ],
+  "other-state": [
+    ["text", "A node loads only the files of its own id, and a change of `--processes` changes the ids. To get the keys back, stop the new cluster, and start it with the former `--id` and `--processes`. What was written or deleted meanwhile is then lost. If you do not need them, delete the files that the finding names, and the notice ends with the node's next start."],
+  ],
+  "database-flushed": [
+    ["text", "The finding names the token that sent the flush. The log of the node that took it has the client's address, in a line `audit`. Django's `cache.clear()` is a common sender, so give sessions a database of their own."],
+  ],
   "cannot-save": [
     ["text", "Requests work, and if only this node stops, it hands its data to the others. But if all nodes stop, it saves only what fits, and a key is lost unless most of its replicas were saved. The finding says how much room the node needs. Free that much on the disk of its `--state-dir`, and the warning ends within seconds:"],
     ["commands", "df -h /var/lib/zephyr"],
@@ -163,7 +169,7 @@ export const RUNBOOK = {
     ["item", "Well below 100%, it is not getting the CPU time that it asks for. Raise its container's CPU limit, or move other work off the machine."],
   ],
   "hot-key": [
-    ["text", "More nodes do not relieve a hot key. `zephyr top` names it, if you have the role `read`. Give its readers a near cache, or split it into several keys."],
+    ["text", "More nodes do not relieve a hot key. The finding and `zephyr top` name it, if you have the role `read`. Give its readers a near cache, or split it into several keys."],
   ],
   "many-handshakes": [
     ["text", "The finding has the client's address. Let that client, or the proxy at that address, keep its connections open."],
