@@ -54,6 +54,6 @@ async def test_a_link_opens_a_key_of_any_bytes_whose_answer_comes_before_its_ver
     await expect(page.get_by_label("Redis database")).to_have_value("3")
 
     await page.goto(f"{ORIGIN}/debug#key=x&y=/?%")
-    await expect(outcome).to_contain_text("x&y=/?%25 in db 0 cannot be read: too few of its owners")
+    await expect(outcome).to_contain_text("x&y=/?% in db 0 cannot be read: too few of its owners")
     assert await page.locator(".key i").count() == 0
     assert seen.complaints == []

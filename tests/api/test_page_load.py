@@ -177,7 +177,7 @@ async def test_a_refusal_and_a_flush_are_called_what_they_are(new_page):
         trouble("SET", reason="too-large", summary="value above --value-max"),
     ]
     flush = {"at_unix_ms": time.time_ns() // 1_000_000, "member": ""}
-    flush["detail"] = "number 2 by n1: an operator removed keys (settled)"
+    flush["detail"] = "number 2 by n1: the token app flushed database 3 (settled)"
     events = ({**flush, "kind": "ring-proposed", "source": "etcd"}, {**flush, "kind": "ring-record", "source": "ring"})
     page, _ = await open_page(new_page, Backend(with_infos({"troubles": refused}, {}, {}), events))
     await expect(page.locator(".causes li")).to_contain_text(

@@ -1,66 +1,18 @@
 """Through a real nginx or HAProxy, with or without a prefix, each key arrives as it was sent, or is refused."""
 
-import contextlib
 import random
-import shutil
-import subprocess
 
 import pytest
 
 from tests.support.cli.scripted_node import refused, run
 from tests.support.clients.both_clients import CLIENTS
-from tests.support.manual import blocks
-from tests.support.resp.wire import listens
-from tests.support.waiting import WAIT_MAX_S, block_until
+from tests.support.processes.real_proxies import PROXIES, STRIPPING, proxy
+from tests.support.waiting import WAIT_MAX_S
 from zephyr.client import ClientError
-from zephyr.local.etcd import free_port
 
-[RECIPE] = blocks("docs/deployment.md", "Behind a path prefix", "nginx")
-NGINX = """
-daemon off; pid pid; events {{}}
-http {{
-    access_log off; client_body_temp_path body; proxy_temp_path proxy;
-    upstream zephyr {{ server {node}; }}
-    server {{ listen 127.0.0.1:{port}; proxy_set_header Host $http_host; {rule} }}
-}}
-"""
-HAPROXY = """
-listen zephyr
-    mode http
-    timeout client 60s
-    timeout connect 60s
-    timeout server 60s
-    bind 127.0.0.1:{port}
-    {rule}
-    server node {node}
-"""
-STRIPPING = "location /cache/ { proxy_pass http://zephyr/; }"
-PROXIES = {
-    "nginx": ("nginx", "", "location / { proxy_pass http://zephyr; }"),
-    "nginx with the recipe": ("nginx", "/cache", RECIPE),
-    "nginx that strips a prefix": ("nginx", "/cache", STRIPPING),
-    "haproxy": ("haproxy", "", ""),
-    "haproxy with a prefix": ("haproxy", "/cache", r"http-request replace-path /cache(/.*) \1"),
-}
 PIECES = [*(bytes([byte]) for byte in b"/\\.%?#&+;: a\n\xff"), b"//", b"/../", b"/./", b"%2F", b"%41", "é".encode()]
 KEYS = [b"page:https://shop.example/cart", b"../cluster/stop", b"a/..", b".", b"..", b"/", b"plain:key"]
 KEYS += [b"".join(random.Random(seed).choices(PIECES, k=1 + seed % 5)) for seed in range(40)]
-
-
-@contextlib.contextmanager
-def proxy(name, node, folder):
-    program, prefix, rule = PROXIES[name]
-    if shutil.which(program) is None:
-        pytest.skip(f"{program} is not installed")
-    port, file = free_port(), folder / "proxy.conf"
-    file.write_text((NGINX if program == "nginx" else HAPROXY).format(node=node.http, port=port, rule=rule))
-    flags = ["-p", folder, "-e", "stderr", "-c"] if program == "nginx" else ["-f"]
-    with subprocess.Popen([program, *flags, file]) as process:
-        try:
-            block_until(lambda: listens(port))
-            yield f"http://127.0.0.1:{port}{prefix}"
-        finally:
-            process.terminate()
 
 
 async def arrives(client, direct, key):

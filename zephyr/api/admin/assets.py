@@ -66,8 +66,12 @@ def assets() -> Mapping[bytes, Asset]:
     for file in folder.rglob("*.*"):
         content_type = CONTENT_TYPES.get(file.suffix)
         if content_type is not None:
-            content = file.read_bytes()
-            tag = b'"%b"' % hashlib.sha256(content).hexdigest()[:32].encode()
-            found[(FILES_PATH + file.relative_to(folder).as_posix()).encode()] = Asset(content, content_type, tag)
+            found[(FILES_PATH + file.relative_to(folder).as_posix()).encode()] = _asset(file.read_bytes(), content_type)
     page = found.pop((FILES_PATH + "index.html").encode())
-    return {**found, PAGE_PATH: page, PAGE_PATH + b"/": page}
+    # Its addresses are relative, so that it works below any path prefix.
+    below = _asset(page.content.replace(b'="debug/', b'="'), page.content_type)
+    return {**found, PAGE_PATH: page, PAGE_PATH + b"/": below}
+
+
+def _asset(content: bytes, content_type: bytes) -> Asset:
+    return Asset(content, content_type, b'"%b"' % hashlib.sha256(content).hexdigest()[:32].encode())

@@ -9,17 +9,18 @@ import { findingDetails, findingLine, lookOf, prose } from "./findings.js";
 import { nameOf } from "./names.js";
 import { SIGNS, quiet } from "./parts.js";
 import { sectionLink } from "./sections.js";
-import { dated, duration } from "./words.js";
+import { dated, duration, isDown } from "./words.js";
 
 /** More of these would push the nodes off the first screen. The section "Health" has the rest. A fault is never left out. */
 const CURRENT_LINES_MAX = 2;
 const PAST_LINES_MAX = 2;
 const EVIDENCE_MAX = 2;
+const OTHER_PAGES_MAX = 5;
 /** As in style.css. */
 const PHONE = matchMedia("(max-width: 560px)");
 
 /**
- * @returns {{level: string, word: string, text: string, topic: string, finding?: object, hint?: string}}
+ * @returns {{level: string, word: string, text: string, topic: string, finding?: object, hint?: string, others?: object[]}}
  * `topic` stays the same while only figures in the text change
  */
 export function headline(link) {
@@ -31,7 +32,8 @@ export function headline(link) {
     const text = `${node} has not responded for ${duration(link.outdatedS)}`;
     const fault = gathered?.lead ?? gathered?.findings.find(({ past }) => !past);
     const last = fault ? `, which said: ${fault.summary}` : "";
-    return unknown("outdated", text, `This page shows its last response${last}. Open /debug on another node.`);
+    const others = link.views.members.filter((row) => row.id !== link.observer && row.http && !isDown(row));
+    return { ...unknown("outdated", text, `This page shows its last response${last}.`), others };
   }
   if (gathered === null) return unknown("asking", "Asking the nodes …");
   const { status, summary } = gathered.overview;
@@ -40,7 +42,7 @@ export function headline(link) {
   return { ...lookOf(status), text: summary, topic, finding };
 }
 
-export function banner({ level, word, text, finding, hint }, { link }) {
+export function banner({ level, word, text, finding, hint, others = [] }, { link }) {
   const since = finding?.since_unix_ms ? quiet(`since ${dated(finding.since_unix_ms)}`) : nothing;
   return html`<section class="banner ${level}" aria-label="Status" data-code=${finding?.code ?? nothing}>
     <div class="headline">
@@ -48,9 +50,16 @@ export function banner({ level, word, text, finding, hint }, { link }) {
       <h2>${prose(text)}</h2>
       ${since}
     </div>
-    ${hint ? html`<p class="hint">${prose(hint)}</p>` : nothing} ${finding ? details(finding) : nothing}
+    ${hint ? html`<p class="hint">${prose(hint)} ${otherPages(others)}</p>` : nothing} ${finding ? details(finding) : nothing}
     ${link.outdatedS === null ? otherLines(link.gathered, finding) : nothing}
   </section>`;
+}
+
+/** Links to the same page at other nodes. The browser may not reach their addresses, so it shows them too. */
+function otherPages(rows) {
+  const linked = ({ id, http }, index) =>
+    html`${index ? ", " : ""}<a href="${location.protocol}//${http.replace(/^https?:\/\//, "")}/debug">${nameOf(id)}</a> ${quiet(`(${http})`)}`;
+  return rows.length ? html`Open it at another node: ${rows.slice(0, OTHER_PAGES_MAX).map(linked)}.` : nothing;
 }
 
 function details(finding) {

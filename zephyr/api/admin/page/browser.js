@@ -10,7 +10,7 @@ import { head, keyName, quiet } from "./parts.js";
 import { prefixes } from "./prefixes.js";
 import { preview, typeName } from "./preview.js";
 import { Question } from "./question.js";
-import { clock, duration, readableKey, share, size } from "./words.js";
+import { clock, duration, readableKey, share, size, typedKey } from "./words.js";
 
 const PAGE_KEYS = 50;
 /** Requests for one page. With a rare prefix, each may find nothing. The reader then decides whether to go on. */
@@ -62,10 +62,7 @@ export class KeyBrowser {
   #submit(event) {
     event.preventDefault();
     const form = new FormData(event.target);
-    const text = form.get("prefix");
-    // A prefix from the sample may have bytes that the field shows only in their encoded form.
-    const isKept = this.#prefix !== null && text === readableKey(this.#prefix);
-    void this.#browse(isKept ? this.#prefix : encodeURIComponent(text.toWellFormed()), form.get("database"));
+    void this.#browse(typedKey(form.get("prefix")), form.get("database"));
   }
 
   #narrow(prefix, database) {

@@ -141,7 +141,7 @@ function shed(answering) {
   return html`<p class="shed">Requests refused for overload since each node started: ${told.join(", ")}.</p>`;
 }
 
-/** The keys that are used most, each with the owner that it burdens most. */
+/** The keys that are used most, each with the node that it burdens most. */
 function hotKeys(answering) {
   const found = new Map();
   for (const { node, info } of answering) {

@@ -1,7 +1,7 @@
 /** A finding of the node's diagnosis, in full or as one line. All its sentences are the node's. */
 
 import { html, nothing } from "./vendor/lit-html.js";
-import { SIGNS, fact, spoken, withFlags } from "./parts.js";
+import { SIGNS, addressOf, fact, spoken, withFlags } from "./parts.js";
 import { RUNBOOK } from "./runbook.js";
 import { sectionLink } from "./sections.js";
 import { dated, visible } from "./words.js";
@@ -80,6 +80,7 @@ export function prose(text) {
 function code(text) {
   const [, id] = /^\/debug#([a-z]+)$/.exec(text) ?? [];
   const shown = html`<code>${text}</code>`;
+  if (text.startsWith("/debug#key=")) return html`<a href=${addressOf(text.slice("/debug".length))}>${shown}</a>`;
   return id ? sectionLink(id, shown) : shown;
 }
 

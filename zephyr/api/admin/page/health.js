@@ -6,7 +6,7 @@ import { evidenceList, findingDetails, findingLine } from "./findings.js";
 import { listed } from "./names.js";
 import { quiet, withFlags } from "./parts.js";
 
-export function health({ finding: lead }, { link: { gathered } }) {
+export function health({ finding: lead }, { link: { gathered, outdatedS } }) {
   const others = (gathered?.findings ?? []).filter((finding) => finding !== lead);
   const evidence = lead ? lead.evidence.slice(evidenceRoom(lead)) : [];
   const items = [
@@ -15,6 +15,7 @@ export function health({ finding: lead }, { link: { gathered } }) {
     ...exposures(gathered?.nodes ?? []),
   ];
   if (items.length) return html`<ul>${items}</ul>`;
+  if (outdatedS !== null) return quiet("Unknown, because the node does not respond.");
   if (lead) return quiet("Nothing besides the headline.");
   return quiet(gathered ? "No problems or notices." : "Asking the nodes …");
 }

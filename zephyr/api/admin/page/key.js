@@ -9,7 +9,7 @@ import { DATABASES, databaseSelector } from "./databases.js";
 import { keyAnswer, valueOf } from "./key-answer.js";
 import { addressOf } from "./parts.js";
 import { Question } from "./question.js";
-import { clock, readableKey } from "./words.js";
+import { clock, readableKey, typedKey, withEscapesKept } from "./words.js";
 
 export class KeyBox {
   #link;
@@ -61,9 +61,7 @@ export class KeyBox {
     event.preventDefault();
     const form = new FormData(event.target);
     const text = form.get("key");
-    // A key from elsewhere may have bytes that the field shows only in their encoded form.
-    const key = text === this.#asked?.text ? this.#asked.key : encodeURIComponent(text.toWellFormed());
-    this.choose(key, form.get("database"), text);
+    this.choose(typedKey(text), form.get("database"), text);
   }
 
   /** Other fragments lead to a place on the page, and leave the key as it is. */
@@ -146,7 +144,6 @@ function fragmentOf({ key, database }) {
 function keyIn(fragment) {
   const [, written, database = "0"] = fragment.match(/^#key=(.+?)(?:&database=(\d+))?$/s) ?? [];
   if (written === undefined || !DATABASES.includes(database)) return null;
-  const encoded = (part) => (part.length === 3 ? part.toUpperCase() : encodeURIComponent(part.toWellFormed()));
-  const key = written.replace(/%[0-9a-f]{2}|./gisu, encoded);
+  const key = withEscapesKept(written);
   return { key, database, text: readableKey(key) };
 }

@@ -5,6 +5,7 @@
  * open, since a browser has but six connections to one host. Knows nothing of how any of it is shown.
  */
 
+import { checksumOf, ownUrl } from "./addresses.js";
 import { History } from "./history.js";
 
 /** From one look at the cluster to the next. */
@@ -103,7 +104,8 @@ export class Link {
   }
 
   async #fetch(path, signal) {
-    const response = await fetch(ownUrl(path), { signal, cache: "no-store" });
+    const headers = path.startsWith("/cluster/explain/") ? { "X-Zephyr-Path-Checksum": checksumOf(path) } : {};
+    const response = await fetch(ownUrl(path), { signal, headers, cache: "no-store" });
     const document = await response.json();
     if (!response.ok)
       throw Object.assign(new Error(document.detail ?? `status ${response.status}`), { status: response.status });
@@ -257,11 +259,6 @@ function timeout(limitMs) {
   };
   wait(limitMs);
   return controller.signal;
-}
-
-/** `fetch` refuses a relative path if the page was opened with credentials in its URL. */
-function ownUrl(path) {
-  return location.origin + path;
 }
 
 /** The pieces of a stream. (Not every browser lets one iterate over it.) */

@@ -5,6 +5,7 @@
  */
 
 import { html, nothing, render } from "./vendor/lit-html.js";
+import { ownUrl } from "./addresses.js";
 import { banner, headline } from "./banner.js";
 import { KeyBrowser } from "./browser.js";
 import { causes } from "./causes.js";
@@ -53,6 +54,7 @@ let known = null;
 /** The topic of the headline that screen readers were last told. */
 let spokenTopic = "";
 let isDrawAsked = false;
+let wasOutdated = false;
 /** Whether the sections have had their content. Before that, a link to one would end at the wrong place. */
 let isLaidOut = false;
 
@@ -74,7 +76,9 @@ function draw() {
       render(html`<p class="starting">${text}</p>`, root);
       return;
     }
-    if (!chosen.isPaused) drawCluster();
+    // A paused page must not look current while its node is gone, nor outdated once that is back.
+    if (!chosen.isPaused || link.outdatedS !== null || wasOutdated) drawCluster();
+    wasOutdated = link.outdatedS !== null;
     // These answer the reader also while the page is paused.
     render(header(), root.querySelector(".top-holder"));
     certificates.draw();
@@ -114,23 +118,23 @@ function page(top, overview) {
           <section class="panel key"></section>
         </div>
       </div>
-      ${section("matrix", "Members, as each node sees them", "matrix", matrix(known))}
-      ${section("health", "Health", "health", health(top, known))}
-      ${section("timeline", "Timeline", "timeline", timeline.show(known))}
-      ${section("ring", "The ring", "ring", html`<div class="columns">${ring(known)} ${facts(known)}</div>`)}
-      ${section("load", "Load of the cluster and of each node", "figures", figures(known))}
-      ${section("misses", "Why reads miss", "misses", misses(known))}
-      ${section("near-caches", "Near caches", "near-caches", nearCaches(known))}
-      ${section("errors", "Refused and failed requests", "troubles", troubles(known))}
-      ${section("slow", "Slowest and largest requests", "slowest", slowest(known))}
-      ${section("keys", "Browse keys", "browser", html`<div class="browser-holder"></div>`)}
+      ${section(link, "matrix", "Members, as each node sees them", "matrix", matrix(known))}
+      ${section(link, "health", "Health", "health", health(top, known))}
+      ${section(link, "timeline", "Timeline", "timeline", timeline.show(known))}
+      ${section(link, "ring", "The ring", "ring", html`<div class="columns">${ring(known)} ${facts(known)}</div>`)}
+      ${section(link, "load", "Load of the cluster and of each node", "figures", figures(known))}
+      ${section(link, "misses", "Why reads miss", "misses", misses(known))}
+      ${section(link, "near-caches", "Near caches", "near-caches", nearCaches(known))}
+      ${section(link, "errors", "Refused and failed requests", "troubles", troubles(known))}
+      ${section(link, "slow", "Slowest and largest requests", "slowest", slowest(known))}
+      ${section(link, "keys", "Browse keys", "browser", html`<div class="browser-holder"></div>`)}
     </main>
     <footer>
       <p>
-        The same as JSON: <a href="/debug/views">views</a>, <a href="/debug/cluster">cluster</a>,
-        <a href="/debug/history">history</a>, <a href="/debug/ring">ring</a>,
-        <a href="/debug/timeline">timeline</a>, <a href="/info">info</a>;
-        <a href="/metrics">metrics</a> for Prometheus.
+        The same as JSON: <a href=${ownUrl("/debug/views")}>views</a>, <a href=${ownUrl("/debug/cluster")}>cluster</a>,
+        <a href=${ownUrl("/debug/history")}>history</a>, <a href=${ownUrl("/debug/ring")}>ring</a>,
+        <a href=${ownUrl("/debug/timeline")}>timeline</a>, <a href=${ownUrl("/info")}>info</a>;
+        <a href=${ownUrl("/metrics")}>metrics</a> for Prometheus.
       </p>
     </footer>`;
 }
@@ -140,13 +144,13 @@ function header() {
   const self = link.gathered?.nodes.find((node) => node.id === link.observer);
   const [level, state] = linkState();
   return html`<header>
-    <h1><img src="/debug/page/icon.svg" alt="" width="22" height="22" />ZephyrCache</h1>
+    <h1><img src=${ownUrl("/debug/page/icon.svg")} alt="" width="22" height="22" />ZephyrCache</h1>
     <p class="seen">
       cluster <b>${views.cluster}</b>, as <b>${nameOf(link.observer)}</b> sees it
       ${self?.info ? quiet(`· ${self.http} · ${self.info.version}`) : nothing}
     </p>
     <nav aria-label="Sections">${SHORTCUTS.map((name) => sectionLink(name.toLowerCase(), name))}</nav>
-    <p class="state ${level}"><span class="dot" aria-hidden="true"></span>${chosen.isPaused ? "paused" : state}</p>
+    <p class="state ${level}"><span class="dot" aria-hidden="true"></span>${chosen.isPaused && level !== "lost" ? "paused" : state}</p>
     <button type="button" title="Stop or resume refreshing this page" aria-pressed=${String(chosen.isPaused)} @click=${togglePause}>
       ${chosen.isPaused ? "Resume" : "Pause"}
     </button>

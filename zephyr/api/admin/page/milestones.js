@@ -9,6 +9,8 @@ export const FLAG_ROW_PX = 18;
 const FLAG_PX = 16;
 /** Events of one kind that are so close to each other share a flag. */
 const JOINED_PX_MAX = 30;
+/** Nodes that start within this time have started together. */
+const MEETING_MS = 3000;
 const NAMED_MAX = 2;
 const NAME_CHARACTERS_MAX = 16;
 
@@ -23,8 +25,23 @@ const KINDS = {
 };
 const RANKS = Object.keys(KINDS);
 
-/** The entries of the timeline that get a flag. */
-export function milestones(events) {
+/** The entries of the timeline that get a flag, and the start of this node if the others ran before it. */
+export function milestones(events, { node, members }) {
+  const startsMs = new Map(members.map(({ id, epoch }) => [id, epoch]));
+  const ownMs = startsMs.get(node);
+  const hasJoined = members.some(({ epoch }) => epoch > 0 && epoch < ownMs - MEETING_MS);
+  // A node that starts sees each running member "for the first time". One that has restarted since shows no start of then.
+  const isMeeting = ({ kind, member, detail, at_unix_ms: atMs }) =>
+    kind === "member-alive" &&
+    detail.startsWith("at ") &&
+    atMs >= ownMs &&
+    (startsMs.get(member) > atMs ? atMs < ownMs + MEETING_MS : startsMs.get(member) < ownMs);
+  const entries = changes([...events].filter((entry) => !isMeeting(entry)));
+  if (hasJoined) entries.push({ kind: "member-alive", member: node, at_unix_ms: ownMs });
+  return entries.sort((one, other) => one.at_unix_ms - other.at_unix_ms);
+}
+
+function changes(events) {
   const away = new Set();
   let hasRing = false;
   return withRingChanges(events).flatMap((entry) => {

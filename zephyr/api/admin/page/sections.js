@@ -6,13 +6,15 @@
 
 import { html, nothing } from "./vendor/lit-html.js";
 import { addressOf } from "./parts.js";
+import { duration } from "./words.js";
 
 /** The heading has the id `${id}-title`, by which tables and pictures name themselves. */
-export function section(id, title, kind, content) {
+export function section(link, id, title, kind, content) {
+  const warning = link.outdatedS === null ? nothing : html` <b class="out-of-date">Out of date by ${duration(link.outdatedS)}</b>`;
   return html`<section id=${id} class="panel section ${kind}" ?hidden=${content === nothing}>
     <a class="anchor" href=${addressOf(`#${id}`)} aria-label="Link to this section: ${title}" @click=${follow}>#</a>
     <details open>
-      <summary><h2 id="${id}-title">${title}</h2></summary>
+      <summary><h2 id="${id}-title">${title}</h2>${warning}</summary>
       ${content}
     </details>
   </section>`;

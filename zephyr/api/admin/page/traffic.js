@@ -114,7 +114,7 @@ export class Traffic {
   #picture(link, { figure, steps, pointed, incident }, period, x) {
     const { widthPx, heightPx } = this.#frame;
     const isRoomy = heightPx >= ROOMY_PX;
-    const events = milestones(link.events.values()).filter(({ at_unix_ms: at }) => at >= period.beginMs && at <= period.endMs);
+    const events = milestones(link.events.values(), link.views).filter(({ at_unix_ms: at }) => at >= period.beginMs && at <= period.endMs);
     const rows = Math.min(events.length, isRoomy ? 2 : 1);
     const [topPx, bottomPx] = [rows * FLAG_ROW_PX + 6, heightPx - AXIS_PX];
     const known = steps.filter(Boolean);

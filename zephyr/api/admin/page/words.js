@@ -85,7 +85,8 @@ const FLUSH_KINDS = new Map([
   ["ring-proposed", "flush-proposed"],
   ["ring-record", "flush"],
 ]);
-const ONLY_FLUSH = /^number \d+ by \S+: an operator removed keys \(/;
+/** The first wording is that of a node of release 0.10 in the same cluster. */
+const ONLY_FLUSH = /^number \d+ by \S+: (an operator removed keys|((a client|the token \S+) flushed [^;(]+(; )?)+) ?\(/;
 /** Red is kept for what hurts applications. A death need not, and has a colour of its own. */
 const EVENT_LEVELS = { "data-lost": "alarm", "member-dead": "dead" };
 const WATCHED = new Set([
@@ -179,17 +180,38 @@ export function visible(text) {
   return text.replace(UNSEEN, (character) => `\\u{${character.codePointAt(0).toString(16)}}`);
 }
 
-/** A percent-encoded key as its user wrote it. Unseen characters, bytes that are no UTF-8, and `%` stay encoded. */
+/** One character, or one byte that begins none. */
+const ESCAPES = /%[C-F][0-9A-F](%[89AB][0-9A-F]){1,3}|%[0-9A-F]{2}/g;
+
+/** The character of an escape. An unseen one, and bytes that are no UTF-8, stay as they are. */
+function unescaped(escape) {
+  try {
+    const text = decodeURIComponent(escape);
+    return text === visible(text) ? text : escape;
+  } catch {
+    return escape;
+  }
+}
+
+/** Whether a text has something that `readableKey` would have left encoded, at any depth. Each `%` in it is then an escape. */
+function hasEscapes(text) {
+  return [...text.replace(/%(25)+(?=[0-9A-F]{2})/g, "%").matchAll(ESCAPES)].some(([escape]) => unescaped(escape) === escape);
+}
+
+/** A percent-encoded key as its user wrote it. Only beside an escape that stays does `%` stay encoded too. */
 export function readableKey(encoded) {
-  const decoded = (bytes) => {
-    try {
-      const text = decodeURIComponent(bytes);
-      return text === "%" || text !== visible(text) ? bytes : text;
-    } catch {
-      return bytes;
-    }
-  };
-  return encoded.replace(/%[C-F][0-9A-F](%[89AB][0-9A-F]){1,3}|%[0-7][0-9A-F]/g, decoded);
+  const plain = encoded.replace(ESCAPES, unescaped);
+  return hasEscapes(plain) ? encoded.replace(ESCAPES, (escape) => (escape === "%25" ? escape : unescaped(escape))) : plain;
+}
+
+/** The inverse of `readableKey`: the percent-encoded key that a reader means by a text. */
+export function typedKey(text) {
+  return hasEscapes(text) ? withEscapesKept(text) : encodeURIComponent(text.toWellFormed());
+}
+
+/** Percent-encode what is not encoded yet. */
+export function withEscapesKept(text) {
+  return text.replace(/%[0-9a-f]{2}|./gisu, (part) => (part.length === 3 ? part.toUpperCase() : encodeURIComponent(part.toWellFormed())));
 }
 
 /** A moment, as clocks on this machine show it, with milliseconds. */
