@@ -6,8 +6,9 @@ from zephyr.config import Settings, flag, is_loopback
 from zephyr.errors import ConfigError
 from zephyr.text.address_settings import DOTLESS_NAMES, REDIS_LISTENERS
 
-LOCAL_HOSTS: Final = ("localhost", "host.docker.internal", "host.containers.internal")
-"""The names by which this machine and its containers reach loopback. No public DNS can rebind those under .internal."""
+LOCAL_HOSTS: Final = ("localhost", "host.docker.internal", "host.containers.internal", DOTLESS_NAMES)
+"""The names by which this machine, its containers and its proxies reach a node. No public DNS can rebind a name under
+.internal, or one without a dot, such as a service of Compose or the upstream that nginx names as the host."""
 _CLIENT_PORTS: Final = ("http", *REDIS_LISTENERS)
 _INTERNODE_PORTS: Final = ("peer", "gossip")
 
@@ -19,9 +20,7 @@ def _exposed(settings: Settings, listeners: tuple[str, ...]) -> list[str]:
 
 def default_hosts(settings: Settings) -> tuple[str, ...]:
     """Return the default of `--allowed-hosts`. Without tokens, only that keeps a web page from reaching loopback."""
-    if settings.tokens or _exposed(settings, ("http",)):
-        return ("*",)
-    return (*LOCAL_HOSTS, DOTLESS_NAMES) if settings.is_reachable("http") else LOCAL_HOSTS
+    return ("*",) if settings.tokens or _exposed(settings, ("http",)) else LOCAL_HOSTS
 
 
 def plaintext_objection(settings: Settings) -> str:

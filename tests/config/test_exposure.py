@@ -61,7 +61,7 @@ def test_a_keyring_that_accepts_plaintext_protects_nothing(tmp_path):
     [
         ("", ",".join(LOCAL_HOSTS)),
         ("--open", ",".join(LOCAL_HOSTS)),
-        ("--host=:: --published-at=127.0.0.1", ",".join(LOCAL_HOSTS) + ",*."),
+        ("--host=:: --published-at=127.0.0.1", ",".join(LOCAL_HOSTS)),
         ("--tokens=tokens", "*"),
         ("--host=:: --open", "*"),
         ("--allowed-hosts=*", "*"),
