@@ -67,3 +67,13 @@ def test_it_waits_for_a_silent_member_only_if_that_one_departs_and_always_for_a_
     living = {*IDS} - {member} if refusal is None else IDS
     cluster.run(pacing.REBALANCING.tries_max, living, refusal, member)
     assert cluster.node.is_copying is (member == "n3" or refusal == Status.UNCONFIRMED)
+
+
+def test_a_slot_that_already_waits_for_a_silent_owner_is_not_judged_again():
+    """Each verdict "too few owners" asks to wait. If that called for another verdict, the node would never rest."""
+    cluster = Shrinking()
+    cluster.run(1, living={"n1", "n2"})
+    cluster.node._await(["n3"], [key_slot(KEYS[0])])
+    cluster.node._source_counts = judged_with = (1, 0)
+    cluster.node._await(["n3"], [key_slot(KEYS[0])])
+    assert cluster.node._source_counts == judged_with
