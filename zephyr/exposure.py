@@ -23,7 +23,7 @@ def default_hosts(settings: Settings) -> tuple[str, ...]:
     return ("*",) if settings.tokens or _exposed(settings, ("http",)) else LOCAL_HOSTS
 
 
-def plaintext_objection(settings: Settings) -> str:
+def plaintext_refusal_reason(settings: Settings) -> str:
     """Return why the internode ports must not accept plaintext. Empty if they may."""
     if settings.tokens and settings.is_reachable(*_INTERNODE_PORTS):
         return "would let anyone bypass --tokens at the peer port"

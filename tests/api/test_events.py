@@ -373,11 +373,11 @@ async def test_no_death_and_no_id_are_404():
 
 
 def a_node_in_a_ring() -> Node:
-    """A node whose ring has n1 and n2, and that has no objection to the removal of n2."""
+    """A node whose ring has n1 and n2, and that has no refusal reason to the removal of n2."""
     settings = Settings(id="n1")
     node = Node(settings, a_member(), random.Random(1), now(), MemoryLedger(settings))
     node._rings.view = changed(node.view, owners=("n1", "n2"))
-    node.eviction_objection = lambda node_id: "" if node_id == "n2" else f"{node_id} is not in the ring"
+    node.eviction_refusal_reason = lambda node_id: "" if node_id == "n2" else f"{node_id} is not in the ring"
     return node
 
 
@@ -408,7 +408,7 @@ async def test_the_silent_members_are_evicted_together_and_with_a_warning(monkey
     async with serving(real_node=node) as served:
         client = await served.connect()
         assert (await client.ask("POST", "/cluster/evict-silent", b"")).problem == "cannot-evict", "it has no record"
-        monkeypatch.setattr(node.reconciler, "objection_to_evictions", lambda: "")
+        monkeypatch.setattr(node.reconciler, "any_eviction_refusal_reason", lambda: "")
         answer = await client.ask("POST", "/cluster/evict-silent", b"")
         assert (answer.status, json.loads(answer.body)) == (202, {"members": [], "proposed": False})
         monkeypatch.setattr(node.reconciler, "silent_members", lambda: ["n2", "n3"])
@@ -423,7 +423,7 @@ async def test_a_node_that_cannot_propose_an_eviction_says_why():
     node = a_node_in_a_ring()
     async with serving(real_node=node) as served:
         client = await served.connect()
-        node.eviction_objection = lambda _node_id: "etcd is out of reach"
+        node.eviction_refusal_reason = lambda _node_id: "etcd is out of reach"
         answer = await client.ask("POST", "/cluster/evict/n2", b"some body")
         assert (answer.status, answer.problem) == (409, "cannot-evict")
         assert json.loads(answer.body)["detail"] == "etcd is out of reach"
@@ -442,7 +442,7 @@ async def test_a_drain_command_is_proposed_once_and_can_be_ended():
     places = [Place("n1", 1.0, "", 0), Place("n2", 1.0, "", 0)]
     settled = first_record(1000, places, ReplicationConfig(3, 1024), "n1", "the first ring")
     node._rings.record = settled
-    node.drain_objection = lambda node_id, *, is_drained: f"{node_id} is the last" if node_id == "n1" else ""
+    node.drain_refusal_reason = lambda node_id, *, is_drained: f"{node_id} is the last" if node_id == "n1" else ""
     async with serving(real_node=node) as served:
         client = await served.connect()
         answer = await client.ask("POST", "/cluster/drain/n2", b"")

@@ -163,11 +163,11 @@ async def test_a_flush_that_cannot_be_done_says_so_and_removes_nothing():
         for failure, status, problem, wait_s in (
             (Failure.UNAVAILABLE, 503, "cannot-flush", "1"), (Failure.OVERLOADED, 429, "too-many-flushes", "60"),
         ):  # fmt: skip
-            node.flush_objection = lambda *_, failure=failure: Outcome(failure, "because")
+            node.flush_refusal_reason = lambda *_, failure=failure: Outcome(failure, "because")
             answer = await client.ask("DELETE", "/kv/?prefix=a")
             assert (answer.status, answer.problem, answer.headers["retry-after"]) == (status, problem, wait_s)
         assert served.node.asked == []
-        del node.flush_objection
+        del node.flush_refusal_reason
         decide, late = served.node.decide, Outcome(Failure.UNKNOWN, "n3 may still answer with older values")
         served.node.decide = lambda request: late if isinstance(request, FlushRequest) else decide(request)
         answer = await client.ask("DELETE", "/kv/?prefix=late")

@@ -17,7 +17,7 @@ RING = first_record(1000, [Place("n1", 1.0, "", 0)], ReplicationConfig(3, 16), "
 @pytest.mark.parametrize(("query", "hold"), [("", False), ("?hold=true", True)])
 async def test_the_answer_comes_when_the_record_has_the_full_stop(query, hold):
     node = a_node()
-    node.stop_objection = lambda **_: ""
+    node.stop_refusal_reason = lambda **_: ""
 
     def dispatch(event):
         assert event == StopRequested(hold)
@@ -40,7 +40,7 @@ async def test_a_stop_that_is_mistyped_impossible_or_unconfirmed_is_refused(monk
             assert (await client.ask("POST", f"/cluster/stop{query}", b"")).problem == problem
         assert (await client.ask("GET", "/cluster/stop")).status == 405
         assert served.node.dispatched == []
-        node.stop_objection = lambda **_: ""
+        node.stop_refusal_reason = lambda **_: ""
         assert b"has not begun" in (await client.ask("POST", "/cluster/stop", b"")).body
 
 

@@ -92,4 +92,4 @@ def test_a_huge_random_count_is_refused_at_once():
 
 def test_a_node_declines_a_command_of_a_later_release():
     updater = Updater(Settings(), max)
-    assert "does not know" in updater.objection(request_for(KEY, [words(b"future")], 100))
+    assert "does not know" in updater.refusal_reason(request_for(KEY, [words(b"future")], 100))

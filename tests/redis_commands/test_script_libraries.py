@@ -6,7 +6,7 @@ import random
 import pytest
 
 from tests.support.resp.one_key import KEY, OneKey, run_without_key
-from zephyr.redis.blocks import objection
+from zephyr.redis.blocks import refusal_reason
 from zephyr.redis.lua.scripts import Scripts
 from zephyr.redis.replies import Error
 
@@ -215,8 +215,8 @@ def test_a_read_only_script_reads_but_does_not_write(server, ours, call, words):
 
 def test_a_node_without_scripts_declines_a_read_only_script():
     block = [[b"eval_ro", b"return 1", b"1", KEY]]
-    assert "turned off" in objection(block, runs_scripts=False)
-    assert objection(block, runs_scripts=True) == ""
+    assert "turned off" in refusal_reason(block, runs_scripts=False)
+    assert refusal_reason(block, runs_scripts=True) == ""
 
 
 def test_long_lists_enter_lua_whole_unless_their_hashes_collide_for_too_long():

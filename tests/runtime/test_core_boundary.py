@@ -127,7 +127,7 @@ async def test_a_fault_in_the_core_under_a_redis_session_exits(exits, place, com
         ("api.resp.wire.parser.RespParser.feed", "GET a"),
         ("redis.draft.Draft.open", "HSET a b c"),
         ("node.node.of_store", "INFO"),
-        ("pubsub.subscribers.Subscribers.objection", "SUBSCRIBE news"),
+        ("pubsub.subscribers.Subscribers.refusal_reason", "SUBSCRIBE news"),
     ],
 )
 async def test_a_fault_in_parsing_a_draft_or_a_view_ends_only_its_redis_client(exits, place, command):
@@ -145,7 +145,7 @@ async def test_a_fault_in_parsing_a_draft_or_a_view_ends_only_its_redis_client(e
     ("place", "method", "target"),
     [
         ("api.http.requests.KeyRequestBuilder.write_request", "DELETE", "/kv/a?w=all"),
-        ("membership.reconciler.Reconciler.flush_objection", "DELETE", "/kv/?prefix=a"),
+        ("membership.reconciler.Reconciler.flush_refusal_reason", "DELETE", "/kv/?prefix=a"),
         ("node.node.of_store", "GET", "/info"),
     ],
 )

@@ -21,7 +21,7 @@ from zephyr.client._fills import Fill, FillSteps, Operation
 from zephyr.client._hooks import Observer, Scope
 from zephyr.client._lookups import Lookups, outcome_of
 from zephyr.client._near.process import Computation
-from zephyr.client._near.session import obstacle_of, tls_of
+from zephyr.client._near.session import refusal_reason_of, tls_of
 from zephyr.client._outage import Outages
 from zephyr.client._policy import RELEASE_WAIT_MAX_S, Policy
 from zephyr.client.errors import UnavailableError
@@ -237,7 +237,7 @@ class LoopDriver:
     async def _send_apart(self, step: Send) -> Response | Failed | None:
         """Use a session for this request alone, which neither has idle connections nor takes those of others."""
         given = None if self._owns_session else self._session
-        if given is not None and obstacle_of(given, step.url, step.address):
+        if given is not None and refusal_reason_of(given, step.url, step.address):
             return None
         connector = Connector(None if given is None else tls_of(given))
         async with aiohttp.ClientSession(connector=connector, cookie_jar=aiohttp.DummyCookieJar()) as session:

@@ -279,8 +279,8 @@ class EtcdClient:
         if connection.cluster_id is None:
             cluster_id = await _identify(connection.channel, deadline_s)
             self._surveyed_s = -inf  # etcd answers, and may be another cluster or have other members.
-            if objection := self.endpoints.admit(connection.address, cluster_id):
-                raise _rpc_error(grpc.StatusCode.UNAVAILABLE, objection)
+            if refusal_reason := self.endpoints.admit(connection.address, cluster_id):
+                raise _rpc_error(grpc.StatusCode.UNAVAILABLE, refusal_reason)
             connection.cluster_id, connection.trusted_until_s = cluster_id, monotonic_s() + SURVEY_IN_USE_S
             self._survey_wanted.set()
         return connection

@@ -87,8 +87,10 @@ class Endpoints:
             parts = ", ".join(f"{address} is {item:x}" for address, item in sorted(self._named.items()))
             needs_no_warning = bool(self.undecided) or len(named(self._named)) <= 1
             return [] if needs_no_warning else [f"--etcd names different etcd clusters ({parts}); correct --etcd"]
-        objections = (self._objection(address, item) for address, item in sorted(self._named.items()))
-        return [f"--etcd names {objection}; correct --etcd" for objection in objections if objection]
+        refusal_reasons = (self._refusal_reason(address, item) for address, item in sorted(self._named.items()))
+        return [
+            f"--etcd names {refusal_reason}; correct --etcd" for refusal_reason in refusal_reasons if refusal_reason
+        ]
 
     def decide(
         self, found: Mapping[str, int | str], holdings: Mapping[str, StoredRing], knowledge: KnownRing, now_s: float
@@ -116,12 +118,12 @@ class Endpoints:
             return self.undecided
         if self.cluster_id == NAMELESS and address in self.configured and self._settings.etcd_follow == "on":
             self.cluster_id = cluster_id
-        objection = self._objection(address, cluster_id)
-        if not objection:
+        refusal_reason = self._refusal_reason(address, cluster_id)
+        if not refusal_reason:
             self._problems.pop(address, None)
-        return objection
+        return refusal_reason
 
-    def _objection(self, address: str, cluster_id: int) -> str:
+    def _refusal_reason(self, address: str, cluster_id: int) -> str:
         is_unchecked = address in self.configured and NAMELESS in (cluster_id, self.cluster_id)
         if is_unchecked or cluster_id == self.cluster_id != NAMELESS:
             return ""
@@ -175,7 +177,7 @@ class Endpoints:
         self._problems = {
             address: problem
             for address in self.configured
-            if (problem := self._objection(address, ids[address]) if address in ids else str(found[address]))
+            if (problem := self._refusal_reason(address, ids[address]) if address in ids else str(found[address]))
         }
 
 

@@ -25,7 +25,7 @@ from zephyr.membership.stopping import (
     no_place,
     plan_stop,
     running_members,
-    stop_objection,
+    stop_refusal_reason,
 )
 from zephyr.membership.turns import patience_for
 from zephyr.node.control import ControlPlane
@@ -222,7 +222,7 @@ class Shutdown:
             return plan
         if command is None or now.monotonic_s >= self._command_until_s or are_all_stopping(reconciler, view):
             self._command, self._due_s = None, inf
-        elif not stop_objection(reconciler, view, force=command.force):
+        elif not stop_refusal_reason(reconciler, view, force=command.force):
             return StopPlan(
                 full_stop(reconciler, view, running_members(reconciler, view), "by an operator", hold=command.hold)
             )
@@ -321,7 +321,7 @@ class Shutdown:
             return "cannot save"
         if not has_handoff_target(reconciler, self._rings.view):
             return "stranded"
-        if not reconciler.objection():
+        if not reconciler.refusal_reason():
             return "can hand off"
         if self._rings.ring.owners_per_slot > 1:
             return "stranded"
@@ -345,12 +345,17 @@ class Shutdown:
     def _is_etcd_failing(self, now: Instant) -> bool:
         """Return whether etcd cannot be reached, or has not accepted this node's record in time."""
         wait_s = inf if self._times is None else max(2 * PROPOSE_AGAIN_S, self._times.span_s(ETCD_SHARE))
-        return bool(self._reconciler.objection()) or now.monotonic_s >= self._proposing_s + wait_s
+        return bool(self._reconciler.refusal_reason()) or now.monotonic_s >= self._proposing_s + wait_s
 
     def _is_vacating(self, now: Instant) -> bool:
         """Return whether this node has left without saving, and can still take its place out of the record in etcd."""
         record, times = self._reconciler.record, self._times
-        if self.state != "lingering" or self._can_save() or self._control.etcd is None or self._reconciler.objection():
+        if (
+            self.state != "lingering"
+            or self._can_save()
+            or self._control.etcd is None
+            or self._reconciler.refusal_reason()
+        ):
             return False
         if record is None or times is None or record.absence is not None or record.place(self._settings.id) is None:
             return False
@@ -451,7 +456,7 @@ class Shutdown:
             return []
         plan, reconciler = self._plan, self._reconciler
         obstacle = self._lasting_obstacle() if plan is None else plan.obstacle if plan.record is None else ""
-        obstacle = obstacle or reconciler.objection() or "etcd did not accept the record"
+        obstacle = obstacle or reconciler.refusal_reason() or "etcd did not accept the record"
         return [note(now, kind, self._settings.id, f"{lead}: {obstacle}")]
 
     def _propose(self, now: Instant) -> list[Effect]:

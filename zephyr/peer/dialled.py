@@ -103,11 +103,11 @@ class DialledConnection(PeerConnection):
         own = self.shared.host.cluster().ids
         return any(own and ids and own[0] not in ids for ids in (self._sent_ids, decode_ids(self.greeted.cluster_ids)))
 
-    def objection(self, hello: Hello) -> str:
+    def refusal_reason(self, hello: Hello) -> str:
         """Refuse another node at the member's address, too."""
         found, expected = hello.member.id, self._member
         own_reason = "" if found == expected.id else f"{expected.peer} answers as {found}, not as {expected.id}"
-        return super().objection(hello) or own_reason
+        return super().refusal_reason(hello) or own_reason
 
 
 def reconnect_delay_s(failures: int, rng: random.Random) -> float:

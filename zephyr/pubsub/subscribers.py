@@ -37,7 +37,7 @@ class Subscribers:
         self._account = account
         self._peers = peers
 
-    def objection(self, subscriber: int, kind: int, names: Sequence[bytes]) -> str:
+    def refusal_reason(self, subscriber: int, kind: int, names: Sequence[bytes]) -> str:
         """Return why these subscriptions do not fit, or an empty string."""
         table = self.by_name[kind]
         new = {name for name in names if subscriber not in table.get(name, ())}

@@ -95,7 +95,7 @@ def test_a_crash_of_all_nodes_loses_everything_even_in_the_first_ring(old, new):
     if old != new:  # Nobody has seen the exits, so the new nodes are outvoted.
         cluster.start_all()
         reconciler = cluster.nodes()[0].reconciler
-        cluster.until(lambda: reconciler.announced_outvoted and not reconciler.objection_to_evictions())
+        cluster.until(lambda: reconciler.announced_outvoted and not reconciler.any_eviction_refusal_reason())
         cluster.simulation.order(cluster.ids[0], SilentEvictionRequested())
     cluster.heal()
     [report] = cluster.reports()

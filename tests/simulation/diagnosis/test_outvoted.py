@@ -36,7 +36,7 @@ def test_after_a_power_cut_one_finding_names_the_step_that_heals(case):
     assert (health["healthy"], scrape(cluster, host)["zephyr_outvoted"]) == (False, 1)
     assert "outvoted" in cluster.node(host).readiness()[0]
     assert cluster.node(host).reconciler.silent_members() == absent
-    assert cluster.node(host).reconciler.objection_to_evictions() == ""
+    assert cluster.node(host).reconciler.any_eviction_refusal_reason() == ""
 
     cluster.order(host, SilentEvictionRequested())
     cluster.until(lambda: cluster.is_serving(sorted(left)), 3)

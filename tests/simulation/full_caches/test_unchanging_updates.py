@@ -111,7 +111,7 @@ def test_a_script_writes_even_if_the_owner_with_the_body_cannot_run_it(obstacle)
     if obstacle == "unfit":
         mark_unfit(cluster.node(client.proposer).coordinator, client.holder)
     elif obstacle == "declines":
-        cluster.node(client.holder).coordinator.updates.context.updater.objection = lambda _request: "no scripts"
+        cluster.node(client.holder).coordinator.updates.context.updater.refusal_reason = lambda _request: "no scripts"
     else:
         request.late_s = cluster.now_s + 0.5
     assert client.together([(client.proposer, request)]) == [[1]]

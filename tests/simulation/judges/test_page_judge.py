@@ -143,7 +143,7 @@ def test_the_judge_counts_a_doubt_of_requests_that_work(monkeypatch, doubts):
 
 
 def evict(cluster):
-    assert not cluster.node("n2").eviction_objection("n4")
+    assert not cluster.node("n2").eviction_refusal_reason("n4")
     cluster.order("n2", EvictionRequested("n4"))
 
 

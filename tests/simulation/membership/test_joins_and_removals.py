@@ -116,8 +116,8 @@ def test_a_node_that_hears_nobody_does_not_remove_the_next_generation_of_a_membe
 
 @pytest.mark.nightly
 def test_an_operator_removes_a_member_and_it_joins_again(cluster):
-    assert cluster.node("n1").eviction_objection("n3") == ""
-    assert cluster.node("n1").eviction_objection("n7") == "n7 is not in the ring"
+    assert cluster.node("n1").eviction_refusal_reason("n3") == ""
+    assert cluster.node("n1").eviction_refusal_reason("n7") == "n7 is not in the ring"
     cluster.order("n1", EvictionRequested("n3"))
     cluster.wait(2)
     assert rings(cluster) == dict.fromkeys(IDS, IDS)
@@ -431,7 +431,7 @@ def test_the_last_member_that_owns_data_cannot_be_drained(cluster):
         cluster.drain(node_id, by="n1")
         cluster.wait(5)
     assert ring_of_all(cluster) == ["n1"]
-    assert "the only member" in cluster.node("n2").drain_objection("n1", is_drained=True)
+    assert "the only member" in cluster.node("n2").drain_refusal_reason("n1", is_drained=True)
     cluster.drain("n1", by="n1")
     cluster.wait(5)
     assert ring_of_all(cluster) == ["n1"]

@@ -65,7 +65,7 @@ def test_only_the_majority_serves_in_a_long_partition(case):
     cluster.wait(20)
     assert (writable(cluster, "n1"), writable(cluster, "n2")) == (set(), set(KEYS))
     assert "n2" in cluster.node("n1").record.ids
-    assert "outvoted" in cluster.node("n1").flush_objection(b"key", cluster.instant()).detail
+    assert "outvoted" in cluster.node("n1").flush_refusal_reason(b"key", cluster.instant()).detail
     cluster.heal()
     heals(cluster, node_ids(3))
 

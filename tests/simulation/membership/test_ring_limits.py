@@ -75,4 +75,4 @@ def test_a_node_that_reaches_no_etcd_founds_no_ring_and_names_the_way_to_run_wit
     cluster.wait(10)
     assert "--etcd none" in cluster.node("n1").readiness()[0]
     assert "--etcd none" in cluster.ask("n1", ReadRequest(b"key")).detail
-    assert "--etcd none" in cluster.node("n1").flush_objection(b"", cluster.instant()).detail
+    assert "--etcd none" in cluster.node("n1").flush_refusal_reason(b"", cluster.instant()).detail

@@ -84,7 +84,7 @@ def stop(cluster, *node_ids):
 
 
 def request_stop(cluster, by="n1", *, hold=False):
-    assert not cluster.node(by).stop_objection()
+    assert not cluster.node(by).stop_refusal_reason()
     cluster.order(by, StopRequested(hold))
 
 
@@ -486,7 +486,7 @@ def test_members_that_hold_may_be_replaced_one_by_one_however_long_it_takes():
 
 def test_an_operator_cannot_stop_members_that_would_lose_their_data():
     cluster = saving_headers(own_settings={"n2": {"state_dir": ""}})
-    assert cluster.node("n1").stop_objection() == "without --state-dir, the data of n2 would be lost"
+    assert cluster.node("n1").stop_refusal_reason() == "without --state-dir, the data of n2 would be lost"
     cluster.order("n1", StopRequested())
     cluster.wait(6)
     assert ready(cluster) == THREE

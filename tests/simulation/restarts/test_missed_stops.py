@@ -121,7 +121,7 @@ def test_a_waiting_node_records_no_admin_command_that_would_outrank_the_stop():
     cluster = stopped_without_etcd(crashed=["n3"])
     start_until_ready(cluster, "n3")
     assert "waits for n1, n2" in cluster.ask("n3", FlushRequest(b"other", b"", 1.0)).detail
-    assert "waits for n1, n2" in cluster.node("n3").drain_objection("n1", is_drained=True)
+    assert "waits for n1, n2" in cluster.node("n3").drain_refusal_reason("n1", is_drained=True)
 
 
 def test_a_starting_node_records_no_admin_command_before_it_has_heard_half_of_the_ring():
@@ -150,7 +150,7 @@ def test_an_eviction_ends_the_wait(count, host):
     cluster = crashed_cluster(count)
     start_until_ready(cluster, host)
     assert not takes_writes(cluster, host)
-    assert cluster.node(host).eviction_objection("n1") == ""
+    assert cluster.node(host).eviction_refusal_reason("n1") == ""
     cluster.order(host, EvictionRequested("n1"))
     cluster.until(lambda: cluster.is_serving([host]), 2)
     assert takes_writes(cluster, host)
@@ -160,7 +160,7 @@ def test_a_node_outside_the_ring_leaves_an_eviction_to_a_member_that_runs():
     cluster = crashed_cluster()
     cluster.start("n3")
     start_until_ready(cluster, "n4")
-    assert "ask a member of the ring" in cluster.node("n4").eviction_objection("n1")
+    assert "ask a member of the ring" in cluster.node("n4").eviction_refusal_reason("n1")
 
 
 @pytest.mark.parametrize("host", ["n3", "n4"])
@@ -229,7 +229,7 @@ def test_a_member_that_misses_the_stop_and_goes_on_revives_nothing_and_the_loss_
 def test_an_operators_stop_reaches_a_member_that_cannot_reach_etcd():
     cluster = filled_cluster()
     cluster.cut_etcd("n3")
-    cluster.until(cluster.node("n3").reconciler.objection)
+    cluster.until(cluster.node("n3").reconciler.refusal_reason)
     cluster.order("n1", StopRequested())
     cluster.until(lambda: not any(map(cluster.is_running, cluster.hosts)), 3)
     assert sorted(cluster.files) == cluster.hosts
@@ -238,7 +238,7 @@ def test_an_operators_stop_reaches_a_member_that_cannot_reach_etcd():
 def test_a_node_without_etcd_hands_off_the_only_copies_if_the_others_can_take_them():
     cluster = filled_cluster(replicas=1)
     cluster.cut_etcd("n3")
-    cluster.until(cluster.node("n3").reconciler.objection)
+    cluster.until(cluster.node("n3").reconciler.refusal_reason)
     cluster.leave("n3")
     cluster.until(lambda: not cluster.is_running("n3") and cluster.is_serving(["n1", "n2"]))
     assert [read(cluster, key) for key in KEYS] == KEYS
@@ -260,4 +260,4 @@ def test_a_new_node_leaves_an_eviction_after_a_recorded_stop_to_the_members():
     stop_and_save(cluster, *cluster.hosts)
     start_until_ready(cluster, "n4")
     cluster.wait(ABSENT_S)
-    assert "ask a member of the ring" in cluster.node("n4").eviction_objection("n3")
+    assert "ask a member of the ring" in cluster.node("n4").eviction_refusal_reason("n3")

@@ -204,7 +204,7 @@ def test_without_etcd_members_that_came_too_late_neither_serve_their_files_nor_t
         stop_and_save(cluster, node_id)
         begin(cluster, node_id, wait_s=2)
     assert get(cluster, deleted[0], "n4") is Failure.UNAVAILABLE
-    assert "signal" in cluster.node("n4").stop_objection()
+    assert "signal" in cluster.node("n4").stop_refusal_reason()
     start_and_sync(cluster, "n1", "n2", "n3")
     assert [get(cluster, key) for key in KEYS] == [None if key in deleted else key for key in KEYS]
 
@@ -302,7 +302,7 @@ def test_an_operator_stops_those_that_are_back():
     cluster = with_a_doubtful_key(b"new")
     begin(cluster, "n1", "n2")
     assert not cluster.node("n1").are_all_stopping
-    assert not cluster.node("n1").stop_objection()
+    assert not cluster.node("n1").stop_refusal_reason()
     cluster.order("n1", StopRequested())
     cluster.until(lambda: cluster.node("n1").are_all_stopping)
     stop_and_save(cluster, "n1", "n2")
@@ -400,7 +400,7 @@ def by_signal(cluster):
 
 
 def by_order(cluster):
-    assert not cluster.node("n2").stop_objection()
+    assert not cluster.node("n2").stop_refusal_reason()
     cluster.order("n2", StopRequested())
 
 

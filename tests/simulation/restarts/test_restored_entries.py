@@ -361,8 +361,8 @@ def test_a_forced_stop_includes_a_member_without_a_state_folder(monkeypatch):
 
     monkeypatch.setattr(Simulation, "settings_of", without_folder)
     cluster = saving_cluster()
-    assert cluster.node("n1").stop_objection()
-    assert not cluster.node("n1").stop_objection(force=True)
+    assert cluster.node("n1").stop_refusal_reason()
+    assert not cluster.node("n1").stop_refusal_reason(force=True)
     cluster.order("n1", StopRequested(force=True))
     cluster.until(lambda: not any(map(cluster.is_running, cluster.hosts)))
     for node_id in cluster.hosts:

@@ -52,7 +52,7 @@ def assert_restart_keeps_all(cluster, order):
 def cluster_with_etcd_at_n4_alone():
     cluster = filled_cluster(4)
     cluster.cut_etcd("n1", "n2", "n3")
-    cluster.until(lambda: all(cluster.node(host).reconciler.objection() for host in cluster.cut_from_etcd))
+    cluster.until(lambda: all(cluster.node(host).reconciler.refusal_reason() for host in cluster.cut_from_etcd))
     return cluster
 
 
@@ -178,7 +178,7 @@ def stop_with_rival(prepare, learned, rival_wins):
     cluster, propose = prepare()
     cluster.cut_etcd(*cluster.hosts)
     cluster.copy_s = 0
-    cluster.until(lambda: all(cluster.node(host).reconciler.objection() for host in cluster.nodes))
+    cluster.until(lambda: all(cluster.node(host).reconciler.refusal_reason() for host in cluster.nodes))
     write(cluster, KEY, None)
     record = cluster.node("n1").record
     cluster.tcp_stalled = {"n1": True} if learned.endswith("the stop") else {}

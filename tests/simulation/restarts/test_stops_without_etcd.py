@@ -15,7 +15,7 @@ def with_writes_that_n1_lacks():
     for key in KEYS:
         write(cluster, key, key, quorum="all")
     cluster.switch_etcd(is_up=False)
-    cluster.until(cluster.node("n1").reconciler.objection)
+    cluster.until(cluster.node("n1").reconciler.refusal_reason)
     for key in KEYS:  # As if their hints had been lost.
         cluster.node("n1").store.drop_slot(key_slot(key))
     return cluster

@@ -87,7 +87,7 @@ def notes(cluster, kind):
 
 
 def evict(cluster, member, by="n1"):
-    assert cluster.node(by).eviction_objection(member) == ""
+    assert cluster.node(by).eviction_refusal_reason(member) == ""
     cluster.order(by, EvictionRequested(member))
 
 

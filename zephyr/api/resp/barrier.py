@@ -34,8 +34,8 @@ class BarrierState:
         The command then finishes even if its connection ends, and a node that stops waits for it.
         """
         self._commands.served_node()  # This raises while the node starts.
-        if objection := self._commands.backend.owe_messages():
-            raise RefusedError(errors.FAILURES[Failure.UNAVAILABLE], objection)
+        if refusal_reason := self._commands.backend.owe_messages():
+            raise RefusedError(errors.FAILURES[Failure.UNAVAILABLE], refusal_reason)
         self.owes_messages = True
 
     def settle_messages(self) -> None:

@@ -156,11 +156,11 @@ class MixedClients:
             else:
                 done(stamp)
 
-        objection = simulated.node.flush_objection(prefix, simulation.instant(simulated.host))
-        if objection is None:
+        refusal_reason = simulated.node.flush_refusal_reason(prefix, simulation.instant(simulated.host))
+        if refusal_reason is None:
             simulation.submit_then(simulated, WriteRequest(unused_key, None, timeout_s=FLUSH_TIMEOUT_S), stamped)
         else:
-            done(objection)
+            done(refusal_reason)
 
     # --- Redis --------------------------------------------------------------------------------------------
 

@@ -9,7 +9,7 @@ from typing import Any
 from zephyr.client.urls import Url
 
 
-def obstacle_of(session: Any, url: Url, address: str) -> str:
+def refusal_reason_of(session: Any, url: Url, address: str) -> str:
     """Return why a direct connection would not go the way of the session's requests, or an empty string."""
     if type(session.connector) is not import_module("aiohttp").TCPConnector:
         return "the session is closed, or has a connector other than TCPConnector"

@@ -20,7 +20,7 @@ from urllib.parse import quote
 
 from zephyr.client._http import RECEIVE_BYTES, Connection, Watch
 from zephyr.client._near.events import Event, EventParser
-from zephyr.client._near.session import headers_of, obstacle_of, tls_of
+from zephyr.client._near.session import headers_of, refusal_reason_of, tls_of
 from zephyr.client.credentials import Authorities, names_authorities, renewed, tls_context
 from zephyr.client.failover import Failed, Send
 from zephyr.client.messages import Request, Response
@@ -124,8 +124,8 @@ class Dialer(NamedTuple):
         return _RANDOM.sample(listed, len(listed)) if self.is_shuffled else listed
 
     def _ask(self, url: Url, address: str, target: str, watch: Watch) -> tuple[Stream, list[Event]]:
-        if self.session is not None and (obstacle := obstacle_of(self.session, url, address)):
-            raise NoStreamError(obstacle, is_lasting=True)
+        if self.session is not None and (refusal_reason := refusal_reason_of(self.session, url, address)):
+            raise NoStreamError(refusal_reason, is_lasting=True)
         connection = Connection.open(address, url.port, OPEN_TIMEOUT_S, self._tls(url), url.host, watch=watch)
         with contextlib.ExitStack() as on_failure:
             on_failure.callback(connection.close)

@@ -243,8 +243,8 @@ class Play:
         self.sequence = self.sequence._replace(steps=(*self.sequence.steps[:-1], step))
         if step.action != "nothing" and step not in self.choices(is_symmetric=False):
             raise RefusedError(f"{step} is not possible")
-        if objection := self.objection(step):
-            raise RefusedError(f"{step.action}: {objection}")
+        if refusal_reason := self.refusal_reason(step):
+            raise RefusedError(f"{step.action}: {refusal_reason}")
         world.record("operator", str(step))
         self._sides.note_action(self.record if step.action in SILENCES else None)
         self._take(step)
@@ -341,14 +341,18 @@ class Play:
         self.world.thaw()
         self.watch.look()
 
-    def objection(self, step: Step) -> str:
+    def refusal_reason(self, step: Step) -> str:
         """Return why the cluster refuses an admin command. Empty for any other action."""
         if step.action == "evict":
-            return self.world.node(self._evicting()[0]).reconciler.objection_to_evictions()
+            return self.world.node(self._evicting()[0]).reconciler.any_eviction_refusal_reason()
         if step.action not in ("stop", "drain"):
             return ""
         node = self.world.node(self._asked())
-        return node.stop_objection() if step.action == "stop" else node.drain_objection(step.node_id, is_drained=True)
+        return (
+            node.stop_refusal_reason()
+            if step.action == "stop"
+            else node.drain_refusal_reason(step.node_id, is_drained=True)
+        )
 
     def _asked(self) -> NodeId:
         """Return the node that gets admin commands."""

@@ -125,7 +125,7 @@ def play_sample(seed: int, steps: int) -> Result:
     def act() -> None:
         for _ in range(steps):
             play.stay(next(item for item in play.moments() if item == SETTLED or rng.random() < MIDDLE_SHARE))
-            choices = [step for step in play.choices(is_symmetric=False) if not play.objection(step)]
+            choices = [step for step in play.choices(is_symmetric=False) if not play.refusal_reason(step)]
             action = rng.choice(sorted({step.action for step in choices}))
             play.act(rng.choice([step for step in choices if step.action == action]))
 
