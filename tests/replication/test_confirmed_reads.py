@@ -233,7 +233,7 @@ def confirmers(said, **settings):
 
 def test_a_query_doubts_values_only_if_an_owner_has_forgotten_something_or_has_a_ghost():
     replies = slots_said(), slots_said(version_after(5)), slots_said(newest_ghost=version_after(5))
-    assert [confirmers({"n0": said}).may_doubt for said in replies] == [False, True, True]
+    assert [confirmers({"n0": said}).may_be_unverified for said in replies] == [False, True, True]
 
 
 @pytest.mark.parametrize(("others", "is_confirmed"), [(["n1"], True), (["n1", "n2"], False)], ids=["two", "all"])

@@ -18,7 +18,7 @@ from zephyr.replication.repair.value_check import (
     NO_VALUE,
     OLDER_VALUE,
     SAME_VALUE,
-    SlotDoubt,
+    UnverifiedSlot,
     ValueCheck,
 )
 from zephyr.ring.ring import RingMember
@@ -112,7 +112,7 @@ DENIAL = NO_VALUE, FORGETFUL
 """The reply of an owner that lacks a value from before second 500, and may have forgotten its deletion."""
 
 
-def in_doubt(standing=UNTRUSTED, **options):
+def unverified_keys(standing=UNTRUSTED, **options):
     """Return a checker that asks about an admitted value, because both sources have forgotten newer ones."""
     checker = Checker(standing, **options)
     checker.hold(100)
@@ -212,7 +212,7 @@ def test_an_emptied_slot_keeps_only_those_older_values_that_were_written_here_du
 
 
 def test_a_late_write_needs_its_confirmations_in_a_slot_that_has_voters():
-    checker = in_doubt()
+    checker = unverified_keys()
     checker.own_slots.note_late_write(version(100))
     checker.answer(n1=DENIAL, n2=DENIAL)
     assert (checker.passed, checker.has()) == ([SLOT], False)
@@ -249,7 +249,7 @@ def test_a_slot_is_judged_only_in_a_turn_that_has_time():
 
 
 def test_a_slot_with_an_undecided_value_is_judged_again_after_a_pause():
-    checker = in_doubt()
+    checker = unverified_keys()
     checker.answer()
     assert checker.checks.deadline() == checker.second + RETRY_S
     checker.checks.poll(IDS, at(checker.second + RETRY_S), has_time=False)
@@ -262,7 +262,7 @@ def test_a_slot_with_an_undecided_value_is_judged_again_after_a_pause():
     ids=["an owner", "another member", "in a hand-over"],
 )
 def test_a_slot_is_not_judged_again_and_again_while_an_owner_is_dead(standing, dead, waits):
-    checker, living = in_doubt(standing), {*IDS, "stranger"} - {dead}
+    checker, living = unverified_keys(standing), {*IDS, "stranger"} - {dead}
     for _ in range(2):
         checker.checks.poll(living, at(checker.second), has_time=True)
         checker.answer(n1=DENIAL)
@@ -289,7 +289,7 @@ def test_a_hand_over_keeps_no_value_in_doubt_by_its_own_vote_when_the_other_owne
 
 
 def test_a_hand_over_drops_no_value_for_the_silence_of_an_owner_that_gossip_still_calls_alive():
-    checker = in_doubt(IN_SYNC)
+    checker = unverified_keys(IN_SYNC)
     for _ in range(20):
         checker.answer(n1=DENIAL)
         checker.second += RETRY_S
@@ -299,7 +299,7 @@ def test_a_hand_over_drops_no_value_for_the_silence_of_an_owner_that_gossip_stil
 
 
 def test_a_slot_is_reported_if_an_owner_is_lost_after_its_pages_and_leaves_too_few_for_a_value():
-    checker = in_doubt(IN_SYNC, lost=("n1", "n2"))
+    checker = unverified_keys(IN_SYNC, lost=("n1", "n2"))
     checker.answer()
     assert (checker.passed, checker.has(), sorted(checker.reported)) == ([SLOT], True, ["n1", "n2"])
 
@@ -321,7 +321,7 @@ def test_a_slot_that_is_fetched_anew_is_not_in_doubt_by_an_earlier_page():
 
 
 def test_a_slot_that_is_given_up_during_the_check_of_its_values_can_be_fetched_anew():
-    checker = in_doubt(slots=(SLOT, FAR_SLOT))
+    checker = unverified_keys(slots=(SLOT, FAR_SLOT))
     checker.checks.remove({SLOT})
     assert checker.answer(n1=DENIAL, n2=DENIAL) == set()
     checker.begin(SLOT)
@@ -330,20 +330,20 @@ def test_a_slot_that_is_given_up_during_the_check_of_its_values_can_be_fetched_a
 
 
 def test_giving_up_one_slot_leaves_the_check_of_another_running():
-    checker = in_doubt(slots=(SLOT, FAR_SLOT))
+    checker = unverified_keys(slots=(SLOT, FAR_SLOT))
     checker.checks.remove({FAR_SLOT})
     assert (checker.answer(n1=DENIAL, n2=DENIAL), checker.passed) == ({KEY}, [SLOT])
 
 
 def check_value(checker, held_s=100, **replies):
-    """Check a value in a slot that is in doubt below second 500. Return whether that is decided."""
-    doubt = SlotDoubt(VERSION_ZERO, version(500), lambda *_: None)
+    """Check a value in a slot that is unverified below second 500. Return whether that is decided."""
+    unverified = UnverifiedSlot(VERSION_ZERO, version(500), lambda *_: None)
     checker.hold(held_s)
     checker.own_slots.note_late_write(version(held_s))
-    checker.values.begin({SLOT: doubt})
+    checker.values.begin({SLOT: unverified})
     checker.answer(**replies)
-    assert not checker.values.doubts
-    return doubt.is_decided
+    assert not checker.values.unverified_slots
+    return unverified.is_decided
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""A survey asks about each value in doubt once, in bounded steps, and no owner holds it up for long."""
+"""A survey asks about each value unverified once, in bounded steps, and no owner holds it up for long."""
 
 from math import inf
 
@@ -16,8 +16,8 @@ from zephyr.replication.repair.survey import (
     LEFT_OUT_S,
     PAGE_SLOTS_MAX,
     SLICE_STEPS,
-    DoubtedValue,
     Survey,
+    UnverifiedValue,
     asked_values,
     keys_and_versions,
 )
@@ -39,7 +39,7 @@ class Surveyor:
         self.survey.add(sorted(set(map(key_slot, keys))))
         self.seen, self.pages, self.ended, self.callees = [], [], [], []
 
-    def is_in_doubt(self, _slot, key, _version):
+    def is_unverified(self, _slot, key, _version):
         self.seen.append(key)
         return True
 
@@ -132,7 +132,7 @@ def test_the_judge_hears_nothing_of_a_slot_that_was_given_up_during_its_page():
 
 def test_copies_that_wait_outside_the_store_come_first():
     judge = Surveyor([b"stored"])
-    judge.survey.copies.append(DoubtedValue(key_slot(b"copy"), b"copy", VERSION_ZERO, b"record"))
+    judge.survey.copies.append(UnverifiedValue(key_slot(b"copy"), b"copy", VERSION_ZERO, b"record"))
     calls = judge.poll()
     assert judge.survey.has_copies
     for call in calls:
@@ -142,7 +142,7 @@ def test_copies_that_wait_outside_the_store_come_first():
 
 
 def test_a_question_pairs_each_key_with_its_version():
-    values = [DoubtedValue(0, b"key %d" % number, version_after(number)) for number in range(3)]
+    values = [UnverifiedValue(0, b"key %d" % number, version_after(number)) for number in range(3)]
     assert asked_values(*keys_and_versions(values)) == [(value.key, value.version) for value in values]
 
 
@@ -158,7 +158,7 @@ def test_a_single_copy_is_due_at_once_and_a_stored_value_is_no_copy():
     judge.poll()
     assert not judge.survey.has_copies
     judge = Surveyor()
-    judge.survey.copies.append(DoubtedValue(key_slot(b"copy"), b"copy", VERSION_ZERO, b"record"))
+    judge.survey.copies.append(UnverifiedValue(key_slot(b"copy"), b"copy", VERSION_ZERO, b"record"))
     assert (judge.survey.has_copies, judge.survey.deadline()) == (True, -inf)
 
 

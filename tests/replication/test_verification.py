@@ -11,7 +11,7 @@ from zephyr.protocol.operations import Confirmations, ConfirmValues, RepairRecor
 from zephyr.protocol.peer import Operation, Status
 from zephyr.protocol.slot_states import unpack_states
 from zephyr.replication.closing import LAG_MAX_S
-from zephyr.replication.repair.value_check import NEWER_VERSION, NO_VALUE, OLDER_VALUE, SAME_VALUE, SlotDoubt
+from zephyr.replication.repair.value_check import NEWER_VERSION, NO_VALUE, OLDER_VALUE, SAME_VALUE, UnverifiedSlot
 from zephyr.replication.repair.verification import Confirmed, Verification
 from zephyr.store.record import VERSION_ZERO, record_version, version_after, version_unix_ms
 
@@ -126,8 +126,8 @@ def test_a_newer_version_at_one_owner_outweighs_the_confirmation_of_another():
     cluster = with_value()
     deletion, node = cluster.write(None, "n2"), cluster["n0"]
     values = node.rebalancing.value_check
-    values.begin({SLOT: SlotDoubt(node.verified, record_version(deletion), lambda *_: None)})
-    assert cluster.work("n0", lambda: not values.doubts)
+    values.begin({SLOT: UnverifiedSlot(node.verified, record_version(deletion), lambda *_: None)})
+    assert cluster.work("n0", lambda: not values.unverified_slots)
     assert (node.value, cluster["n1"].value) == (None, b"value")
 
 
@@ -227,13 +227,13 @@ class Rounds:
         self.verification.note_behind([SLOT])
         for node_id in confirming:
             self.confirm(node_id, 800)
-        return self.verification.end_round(at(1000)), SLOT in self.rebalancing.value_check.doubts
+        return self.verification.end_round(at(1000)), SLOT in self.rebalancing.value_check.unverified_slots
 
     def begin_fetch(self):
         self.rebalancing.checks.begin([SLOT], is_trusted=True, is_in_sync=True)
 
     def begin_value_check(self):
-        self.rebalancing.value_check.begin({SLOT: SlotDoubt(VERSION_ZERO, version(900), lambda *_: None)})
+        self.rebalancing.value_check.begin({SLOT: UnverifiedSlot(VERSION_ZERO, version(900), lambda *_: None)})
 
 
 def test_a_slot_is_verified_as_far_as_all_that_confirm_it_have_closed():

@@ -35,7 +35,17 @@ from zephyr.ring.absence import UNRECORDED
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import VERSION_ZERO, pack_record, record_version, version_after
 from zephyr.version_10 import replies
-from zephyr.version_10.replies import ABSENT, DOUBTED, IN_FILE, IN_SYNC, KNOWN, NEWER, NOTHING, STAYED_WITHOUT, UNSURE
+from zephyr.version_10.replies import (
+    ABSENT,
+    IN_FILE,
+    IN_SYNC,
+    KNOWN,
+    NEWER,
+    NOTHING,
+    STAYED_WITHOUT,
+    UNSURE,
+    UNVERIFIED,
+)
 from zephyr.version_10.stale_values import RETRY_S, StaleValues
 from zephyr.version_10.unchecked import UncheckedValues
 
@@ -112,7 +122,7 @@ def test_the_statements_keep_the_numbers_that_release_0_10_reads():
     assert list(cluster.call("n1", Vouch(keys, record_version(old) * 3, "")).statements) == [0, 2, 3]
     cluster.restart("n1")
     assert list(cluster.call("n1", CheckKeys(keys[:1], record_version(old))).statements) == [5]
-    assert (replies.UNSURE, replies.DOUBTED, replies.IN_FILE, replies.STAYED_WITHOUT) == (0, 4, 1, 4)
+    assert (replies.UNSURE, replies.UNVERIFIED, replies.IN_FILE, replies.STAYED_WITHOUT) == (0, 4, 1, 4)
 
 
 def test_a_member_has_forgotten_where_it_dropped_a_ghost_since_and_everywhere_if_it_started_later():
@@ -293,7 +303,7 @@ def test_a_member_that_came_back_after_the_caller_went_away_neither_confirms_nor
     member.answer(n1=KNOWN)
     returned_ms = member.now.unix_ms
     for since_ms in 1, returned_ms - 1:
-        assert (member.check(KEY, since_ms), member.check(OTHER_KEY, since_ms)) == (DOUBTED, UNSURE)
+        assert (member.check(KEY, since_ms), member.check(OTHER_KEY, since_ms)) == (UNVERIFIED, UNSURE)
     for since_ms in 0, returned_ms:  # Release 0.10 names no time.
         assert (member.check(KEY, since_ms), member.check(OTHER_KEY, since_ms)) == (KNOWN, ABSENT)
 
@@ -390,7 +400,7 @@ def test_a_removed_member_was_away_from_a_lease_before_its_last_record_until_it_
         member.second += 100
         step()
     assert [question.since_unix_ms for question in member.answer(n1=KNOWN)] == [since_ms]
-    assert [member.check(KEY, at(second).unix_ms) for second in (1199, 1200)] == [DOUBTED, KNOWN]
+    assert [member.check(KEY, at(second).unix_ms) for second in (1199, 1200)] == [UNVERIFIED, KNOWN]
 
 
 def test_a_check_covers_all_pauses_since_the_last_one():

@@ -5,7 +5,7 @@ replaces (`zephyr.store.watermarks`). Owners close at the clock minus a *lag*. H
 is gets the same refusal as below a Paxos promise, and its coordinator stamps it again
 (`zephyr.replication.plain_writes`).
 
-Verification must stay ahead of forgetting, or the last copies in a full cache would be in doubt. So the lag takes at
+Verification must stay ahead of forgetting, or the last copies in a full cache would be unverified. So the lag takes at
 most half of the time for which the owners remember, and the interval between two rounds of anti-entropy a quarter.
 
 A node closes only at a version that two clocks accept: a peer has asked for it, or has answered with it. By its own

@@ -40,7 +40,7 @@ KNOWN: Final = 1
 ABSENT: Final = 2
 """The owner has missed no time, and knows nothing of the key."""
 OUTDATED: Final = 3
-DOUBTED: Final = 4
+UNVERIFIED: Final = 4
 """The owner has a value of the key, which it has yet to check itself."""
 EMPTIED: Final = 5
 """The owner has lost its copy of the slot, and has yet to fetch it again."""
@@ -111,7 +111,7 @@ class Replies:
             record, mark = store.current(slot, key, unix_ms)
             newest, is_unchecked = record[:VERSION_BYTES] if record else mark, self._unchecked.has(slot, key)
             if record and not record_is_tombstone(record):
-                statements.append(DOUBTED if is_unchecked or was_away else KNOWN)
+                statements.append(UNVERIFIED if is_unchecked or was_away else KNOWN)
             elif newest > version:
                 statements.append(OUTDATED)
             elif is_unchecked or was_away:

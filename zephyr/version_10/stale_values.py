@@ -29,7 +29,7 @@ from zephyr.protocol.pages import SlotPart, pack_page, unpack_page
 from zephyr.protocol.peer import Status
 from zephyr.replication.loss.grades import PARTIAL, THINNED
 from zephyr.replication.repair.rebalancing import Rebalancing
-from zephyr.replication.repair.survey import DoubtedValue, Survey, keys_and_versions
+from zephyr.replication.repair.survey import Survey, UnverifiedValue, keys_and_versions
 from zephyr.ring.record import RingRecord
 from zephyr.store.record import VERSION_BYTES, record_is_tombstone, version_after
 from zephyr.version_10 import replies
@@ -209,11 +209,11 @@ class StaleValues:
 
     # --- the rules of the survey ----------------------------------------------------------------------
 
-    def is_in_doubt(self, slot: int, key: Key, version: Version) -> bool:
+    def is_unverified(self, slot: int, key: Key, version: Version) -> bool:
         """Return whether to ask about a value."""
         return version < self._before and self.unchecked.has(slot, key)
 
-    def question(self, values: list[DoubtedValue], _now: Instant) -> Message:
+    def question(self, values: list[UnverifiedValue], _now: Instant) -> Message:
         """Return the call to one owner."""
         keys, versions = keys_and_versions(values)
         if self._files_needed is None:
@@ -224,7 +224,7 @@ class StaleValues:
         """Return an owner's statements."""
         return Vouched.decode(payload).statements
 
-    def decide(self, values: list[DoubtedValue], now: Instant) -> None:
+    def decide(self, values: list[UnverifiedValue], now: Instant) -> None:
         """Drop the values that are stale, and note those that must wait."""
         audit, at_risk, missing = self._rebalancing.audit, set[int](), set[NodeId]()
         for value in values:
@@ -254,7 +254,7 @@ class StaleValues:
     def _has_enough_files(self, said: list[int]) -> bool:
         return 0 < (self._files_needed or 0) <= 1 + said.count(replies.IN_FILE)
 
-    def _drop(self, value: DoubtedValue, *, is_outdated: bool) -> None:
+    def _drop(self, value: UnverifiedValue, *, is_outdated: bool) -> None:
         if self._store.drop_unconfirmed(value.slot, value.key, value.version) and not is_outdated:
             self.dropped_count += 1
             copies = self._rebalancing.audit.copies

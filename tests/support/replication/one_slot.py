@@ -306,7 +306,7 @@ class OneSlot:
         """Let a node run a round of anti-entropy, and the checks of values that follow from it."""
         machine, values = self[node_id].repair.anti_entropy, self[node_id].rebalancing.value_check
         machine._begin_round_by(self.second)
-        assert self.work(node_id, lambda: not (machine._members or values.doubts), may_compare=True)
+        assert self.work(node_id, lambda: not (machine._members or values.unverified_slots), may_compare=True)
 
     # --- the network ----------------------------------------------------------------------------------
 

@@ -30,7 +30,7 @@ class Confirmers:
     def __init__(self, context: JobContext, said: dict[NodeId, SlotsSaid]) -> None:
         self._context = context
         self._said = said
-        self.may_doubt = any(
+        self.may_be_unverified = any(
             item.newest_ghost or any(state.forgotten > VERSION_ZERO for state in item.states.values())
             for item in said.values()
         )

@@ -18,7 +18,7 @@ A voter confirms all values at once if it has forgotten nothing newer than the o
 usual case, and costs no request. Otherwise the values are checked one by one (`zephyr.replication.repair.value_check`).
 
 A slot from a current state file, and one that gets fewer owners, pass the same check with this node's own vote.
-Such a hand-over waits as long as only a silent owner can decide a value. It cannot keep the value in doubt, because
+Such a hand-over waits as long as only a silent owner can decide a value. It cannot keep the value unverified, because
 fewer owners would then confirm it. Nor can it drop the value, because a silent owner is not lost.
 """
 
@@ -32,7 +32,7 @@ from zephyr.replication.confirmation import Voters, voters_of
 from zephyr.replication.loss.audit import LossAudit
 from zephyr.replication.repair.own_slots import OwnSlots
 from zephyr.replication.repair.transfer import TransferContext
-from zephyr.replication.repair.value_check import SlotDoubt, ValueCheck
+from zephyr.replication.repair.value_check import UnverifiedSlot, ValueCheck
 from zephyr.ring.ring import Owners
 from zephyr.store.digest import DIGEST_MASK
 from zephyr.store.ghosts import hash_key
@@ -233,8 +233,8 @@ class SlotChecks:
         for slot in slots:
             own = None if slot in self._untrusted else self._own_slots.state(slot)
             states, known = tuple([it.get(slot) for it in completes]), tuple([it.get(slot) for it in knowns])
-            doubt = watermarks.forgotten(slot) if slot in self._past_gate else b""
-            alike.setdefault((holders.owners(slot), states, known, own, self._began[slot], doubt), []).append(slot)
+            unverified = watermarks.forgotten(slot) if slot in self._past_gate else b""
+            alike.setdefault((holders.owners(slot), states, known, own, self._began[slot], unverified), []).append(slot)
         for (owners, states, known, own, _, _), group in alike.items():
             by_owner = {senders[at]: state for at, state in enumerate(states) if state is not None}
             if own is not None:
@@ -279,10 +279,10 @@ class SlotChecks:
             self._pass(slots, closed)
         else:
             self._checked.update(dict.fromkeys(slots, closed))
-            doubts = {slot: SlotDoubt(min(known.values()), below, self._on_checked) for slot in slots}
-            for doubt in doubts.values():
-                doubt.is_emptied = not voters.ids
-            self._values.begin(doubts)
+            unverified_slots = {slot: UnverifiedSlot(min(known.values()), below, self._on_checked) for slot in slots}
+            for unverified in unverified_slots.values():
+                unverified.is_emptied = not voters.ids
+            self._values.begin(unverified_slots)
 
     def _inherit(
         self, slots: list[int], voters: Voters, states: dict[NodeId, SlotState], known: dict[NodeId, Version]
@@ -312,9 +312,9 @@ class SlotChecks:
         state = self._sent[senders[0]].begun.get(slot) if len(senders) == 1 else None
         return state is not None and state.standing == IN_SYNC
 
-    def _on_checked(self, slot: int, doubt: SlotDoubt, now: Instant) -> None:
+    def _on_checked(self, slot: int, unverified: UnverifiedSlot, now: Instant) -> None:
         closed = self._checked.pop(slot)
-        if doubt.is_decided:
+        if unverified.is_decided:
             self._pass([slot], closed)
         elif slot in self._untrusted or slot not in self.pending:
             self._postponed.add(slot)

@@ -33,7 +33,7 @@ LEFT_OUT_S: Final = 2.0
 """Time for which an owner is not asked after it has failed to answer."""
 
 
-class DoubtedValue:
+class UnverifiedValue:
     """A value, and what the other owners have said of its key."""
 
     def __init__(self, slot: int, key: Key, version: Version, record: bytes = b"", used_ms: int = 0) -> None:
@@ -49,16 +49,16 @@ class DoubtedValue:
 class Judge(Protocol):
     """The rules of a survey."""
 
-    def is_in_doubt(self, slot: int, key: Key, version: Version) -> bool:
+    def is_unverified(self, slot: int, key: Key, version: Version) -> bool:
         """Return whether to ask about a value."""
 
-    def question(self, values: list[DoubtedValue], now: Instant) -> Message:
+    def question(self, values: list[UnverifiedValue], now: Instant) -> Message:
         """Return the call to one owner."""
 
     def read(self, node_id: NodeId, payload: Fields) -> bytes:
         """Return an owner's statement about each value. Raises ValidationError."""
 
-    def decide(self, values: list[DoubtedValue], now: Instant) -> None:
+    def decide(self, values: list[UnverifiedValue], now: Instant) -> None:
         """Decide a page. Owners that have not answered have said nothing."""
 
     def end_slot(self, slot: int, now: Instant) -> None:
@@ -70,24 +70,24 @@ class _Question:
 
     def __init__(self, calls: Calls) -> None:
         self.caller = PacedCaller(calls, pacing.SURVEY)
-        self.values: list[DoubtedValue] = []
+        self.values: list[UnverifiedValue] = []
 
 
 class Survey:
-    """Searches slots for values in doubt, and collects the statements of their other owners."""
+    """Searches slots for unverified values, and collects the statements of their other owners."""
 
     def __init__(self, store: Store, calls: Calls, others_of: Callable[[int], Iterable[NodeId]], judge: Judge) -> None:
-        self.copies: deque[DoubtedValue] = deque()
+        self.copies: deque[UnverifiedValue] = deque()
         self._store = store
         self._calls = calls
         self._others_of = others_of
         self._judge = judge
         self._slots: dict[int, int] = {}
         """The slots to search, in order -> the position at which the search goes on."""
-        self._found: deque[DoubtedValue] = deque()
+        self._found: deque[UnverifiedValue] = deque()
         self._searched: list[int] = []
         """The slots that end when all that was found so far is decided."""
-        self._page: list[DoubtedValue] = []
+        self._page: list[UnverifiedValue] = []
         self._questions: dict[NodeId, _Question] = {}
         self._left_out: dict[NodeId, float] = {}
         self._asked_s = self._due_s = -inf
@@ -150,8 +150,8 @@ class Survey:
             entries = store.entries(leaf)
             for key, record in entries.items():
                 version = record[:VERSION_BYTES]
-                if not record_is_tombstone(record) and self._judge.is_in_doubt(slot, key, version):
-                    self._found.append(DoubtedValue(slot, key, version))
+                if not record_is_tombstone(record) and self._judge.is_unverified(slot, key, version):
+                    self._found.append(UnverifiedValue(slot, key, version))
             steps, count = steps + 1 + len(entries), count + 1
             self._slots[slot] = range_positions(leaf)[1]
             if self._slots[slot] == POSITIONS:
@@ -195,7 +195,7 @@ class Survey:
         del self._questions[node_id]
 
 
-def keys_and_versions(values: list[DoubtedValue]) -> tuple[tuple[Key, ...], bytes]:
+def keys_and_versions(values: list[UnverifiedValue]) -> tuple[tuple[Key, ...], bytes]:
     """Return the first two fields of a question."""
     return tuple([value.key for value in values]), b"".join([value.version for value in values])
 

@@ -1,4 +1,4 @@
-"""Checks single values with the other owners, where the watermarks of their slots leave them in doubt.
+"""Checks single values with the other owners, where the watermarks of their slots leave them unverified.
 
 Usually a whole slot is confirmed at once, because its owners have verified more than they have forgotten. If one of
 them has forgotten more, it confirms only the values that it holds itself, and so it must be asked about each key.
@@ -27,7 +27,7 @@ from zephyr.protocol.slot_states import SlotState, unpack_states
 from zephyr.replication.confirmation import Tally, Voters, voters_of
 from zephyr.replication.loss.audit import LossAudit
 from zephyr.replication.repair.own_slots import OwnSlots
-from zephyr.replication.repair.survey import DoubtedValue, Survey, asked_values, keys_and_versions
+from zephyr.replication.repair.survey import Survey, UnverifiedValue, asked_values, keys_and_versions
 from zephyr.replication.repair.transfer import TransferContext
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import VERSION_BYTES, record_is_tombstone
@@ -39,10 +39,10 @@ SAME_VALUE: Final = 2
 NEWER_VERSION: Final = 3
 
 
-class SlotDoubt:
-    """The values of one slot that are in doubt: those that are not known to be current up to the version `below`."""
+class UnverifiedSlot:
+    """The values of one slot that are unverified: those that are not known to be current up to the version `below`."""
 
-    def __init__(self, known: Version, below: Version, done: Callable[[int, SlotDoubt, Instant], None]) -> None:
+    def __init__(self, known: Version, below: Version, done: Callable[[int, UnverifiedSlot, Instant], None]) -> None:
         self.known = known
         """All values of the slot are known to be current up to this version."""
         self.below = below
@@ -55,7 +55,7 @@ class SlotDoubt:
 
 
 class ValueCheck:
-    """Judges the values in doubt of some slots, and answers the same questions of peers."""
+    """Judges the unverified values of some slots, and answers the same questions of peers."""
 
     def __init__(
         self,
@@ -64,7 +64,7 @@ class ValueCheck:
         audit: LossAudit,
         others_of: Callable[[int], Iterable[NodeId]],
     ) -> None:
-        self.doubts: dict[int, SlotDoubt] = {}
+        self.unverified_slots: dict[int, UnverifiedSlot] = {}
         self.dropped_count = 0
         """Number of values that were dropped for lack of confirmation, since it was last reset."""
         self._transfers = transfers
@@ -75,28 +75,30 @@ class ValueCheck:
         self._states: dict[NodeId, dict[int, SlotState]] = {}
         """What the owners have said of the slots of the current page."""
         self.survey = Survey(transfers.store, transfers.calls, others_of, self)
-        self.survey.copies = transfers.doubted_copies
+        self.survey.copies = transfers.unverified_copies
 
-    def begin(self, doubts: dict[int, SlotDoubt]) -> None:
+    def begin(self, unverified_slots: dict[int, UnverifiedSlot]) -> None:
         """Check these slots, in place of any earlier check of them."""
-        self.cancel(doubts)
-        self.doubts.update(doubts)
-        self.survey.add(doubts)
+        self.cancel(unverified_slots)
+        self.unverified_slots.update(unverified_slots)
+        self.survey.add(unverified_slots)
 
     def cancel(self, slots: Iterable[int]) -> None:
         """Give up the checks of these slots."""
-        if self.doubts and (cancelled := {slot for slot in slots if self.doubts.pop(slot, None) is not None}):
+        if self.unverified_slots and (
+            cancelled := {slot for slot in slots if self.unverified_slots.pop(slot, None) is not None}
+        ):
             self.survey.remove(cancelled)
 
     # --- the rules of the survey ----------------------------------------------------------------------
 
-    def is_in_doubt(self, slot: int, _key: Key, version: Version) -> bool:
+    def is_unverified(self, slot: int, _key: Key, version: Version) -> bool:
         """Return whether to ask about a value."""
-        doubt = self.doubts[slot]
-        is_late_write = doubt.is_emptied and version in self._own_slots.late_writes
-        return max(version, doubt.known) < doubt.below and not is_late_write
+        unverified = self.unverified_slots[slot]
+        is_late_write = unverified.is_emptied and version in self._own_slots.late_writes
+        return max(version, unverified.known) < unverified.below and not is_late_write
 
-    def question(self, values: list[DoubtedValue], now: Instant) -> Message:
+    def question(self, values: list[UnverifiedValue], now: Instant) -> Message:
         """Close the owners up to all that this node has forgotten, because it cannot confirm the values up to there."""
         keys, versions = keys_and_versions(values)
         forgotten = max([self._store.watermarks.forgotten(slot) for slot in {value.slot for value in values}])
@@ -108,9 +110,9 @@ class ValueCheck:
         self._states[node_id] = unpack_states(reply.states)
         return reply.statements
 
-    def decide(self, values: list[DoubtedValue], now: Instant) -> None:
+    def decide(self, values: list[UnverifiedValue], now: Instant) -> None:
         """Drop, keep or store the values of a page."""
-        by_slot: dict[int, list[DoubtedValue]] = {}
+        by_slot: dict[int, list[UnverifiedValue]] = {}
         for value in values:
             by_slot.setdefault(value.slot, []).append(value)
         at_risk: list[int] = []
@@ -124,9 +126,9 @@ class ValueCheck:
         if at_risk:
             self._audit.report_unconfirmed(at_risk, missing, now)
 
-    def _decide_slot(self, slot: int, values: list[DoubtedValue], now: Instant) -> list[NodeId]:
+    def _decide_slot(self, slot: int, values: list[UnverifiedValue], now: Instant) -> list[NodeId]:
         """Return the lost owners, if one of them may have had a value that is dropped, or deleted one that is kept."""
-        audit, doubt = self._audit, None if values[0].record else self.doubts[slot]
+        audit, unverified = self._audit, None if values[0].record else self.unverified_slots[slot]
         states = {owner: self._states[owner][slot] for owner in values[0].said if slot in self._states[owner]}
         closed = min([state.closed for state in states.values()], default=self._store.watermarks.closed)
         states[self._id] = self._own_slots.state(slot)
@@ -142,17 +144,17 @@ class ValueCheck:
                 if value.record:
                     self._transfers.take_confirmed(value, closed, now)
             elif not is_outdated and is_anybody_silent:
-                if doubt is not None:
-                    doubt.is_decided = False
+                if unverified is not None:
+                    unverified.is_decided = False
             elif value.record or self._store.drop_unconfirmed(slot, value.key, value.version):
                 self.dropped_count += not (is_outdated or value.record)
                 was_held = was_held or (not is_outdated and self._is_held_by(voters, value))
-        if doubt is not None:
-            doubt.closed = min(doubt.closed, closed)
+        if unverified is not None:
+            unverified.closed = min(unverified.closed, closed)
         is_at_risk = (was_held and not self._store.has_evicted) or (was_kept and voters.are_too_few)
         return [owner for owner in owners if owner not in voters.ids] if is_at_risk else []
 
-    def _is_confirmed(self, value: DoubtedValue, voters: Voters, states: dict[NodeId, SlotState]) -> bool:
+    def _is_confirmed(self, value: UnverifiedValue, voters: Voters, states: dict[NodeId, SlotState]) -> bool:
         tally = Tally(value.version)
         for owner, state in states.items():
             statement = self._statement_of(owner, value)
@@ -164,18 +166,18 @@ class ValueCheck:
                 tally.add_holder()
         return tally.reaches(voters.need)
 
-    def _statement_of(self, owner: NodeId, value: DoubtedValue) -> int:
+    def _statement_of(self, owner: NodeId, value: UnverifiedValue) -> int:
         if owner != self._id:
             return value.said.get(owner, NO_VALUE)
         return NO_VALUE if value.record else SAME_VALUE
 
-    def _is_held_by(self, voters: Voters, value: DoubtedValue) -> bool:
+    def _is_held_by(self, voters: Voters, value: UnverifiedValue) -> bool:
         return any(self._statement_of(owner, value) == SAME_VALUE for owner in voters.ids)
 
     def end_slot(self, slot: int, now: Instant) -> None:
         """Tell whoever has asked for the check."""
-        doubt = self.doubts.pop(slot)
-        doubt.done(slot, doubt, now)
+        unverified = self.unverified_slots.pop(slot)
+        unverified.done(slot, unverified, now)
 
     # --- replies to peers -----------------------------------------------------------------------------
 

@@ -19,7 +19,7 @@ from collections.abc import Collection
 from zephyr.protocol.model import Instant, NodeId, Version
 from zephyr.replication.repair.rebalancing import Rebalancing
 from zephyr.replication.repair.transfer import TransferContext
-from zephyr.replication.repair.value_check import SlotDoubt
+from zephyr.replication.repair.value_check import UnverifiedSlot
 from zephyr.ring.ring import Owners
 from zephyr.ring.transition import AnyRing
 from zephyr.store.record import VERSION_ZERO
@@ -61,7 +61,7 @@ class Verification:
         watermarks.lowest_admitted = {
             slot: version
             for slot, version in watermarks.lowest_admitted.items()
-            if slot in checks.open or slot in self._rebalancing.value_check.doubts
+            if slot in checks.open or slot in self._rebalancing.value_check.unverified_slots
         }
 
     def ring_changed(self, now: Instant) -> None:
@@ -127,7 +127,7 @@ class Verification:
         """Check the values of the slots that are behind for the second time. Return whether any are for the first."""
         rebalancing, watermarks = self._rebalancing, self._watermarks
         busy, below = (
-            rebalancing.checks.open | rebalancing.value_check.doubts.keys(),
+            rebalancing.checks.open | rebalancing.value_check.unverified_slots.keys(),
             self._transfers.closing.proposal(now),
         )
         behind = {slot for slot in self._behind - busy if rebalancing.is_whole(slot)}
@@ -137,15 +137,15 @@ class Verification:
         watermarks.watch_admissions(below)
         rebalancing.value_check.begin(
             {
-                slot: SlotDoubt(watermarks.verified[slot], below, self._on_checked)
+                slot: UnverifiedSlot(watermarks.verified[slot], below, self._on_checked)
                 for slot in sorted(behind & self._was_behind)
             }
         )
         self._was_behind, self._behind = behind - self._was_behind, set()
         return len(self._was_behind) > 0
 
-    def _on_checked(self, slot: int, doubt: SlotDoubt, _now: Instant) -> None:
-        if doubt.is_decided:
-            self._watermarks.verify([slot], doubt.closed)
+    def _on_checked(self, slot: int, unverified: UnverifiedSlot, _now: Instant) -> None:
+        if unverified.is_decided:
+            self._watermarks.verify([slot], unverified.closed)
         else:
             self._undecided.add(slot)

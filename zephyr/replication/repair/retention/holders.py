@@ -17,7 +17,7 @@ displace.
     stage       meaning                                                       next
     ROOMY       copies take free memory, and nothing is noted                 COUNTING, when a page nearly fills it
     COUNTING    copies wait for the surplus scan                              KNOWN, when the scan is complete
-    KNOWN       the store has its surplus copies, and each page adds to them  see `doubt` and `rest`
+    KNOWN       the store has its surplus copies, and each page adds to them  see `invalidate` and `rest`
 
 Reads can ask for a surplus scan too (`zephyr.replication.repair.retention.read_copies`). The other owners may then
 still evict by their policy alone, so that list lasts only for a few writes, and healing makes its own.
@@ -75,14 +75,14 @@ class CopyHolders:
             self._elsewhere = {}
         if is_new:
             self.version = version
-            self.doubt()
+            self.invalidate()
 
     def answer_scan(self) -> None:
         """Prepare for another owner to rely on this node's copies."""
         if self._has_former_order:
-            self.doubt()
+            self.invalidate()
 
-    def doubt(self) -> None:
+    def invalidate(self) -> None:
         """Forget what other owners hold, because they may have lost it.
 
         A store that depends on its surplus copies needs a new surplus scan. Until then, writes still evict the old

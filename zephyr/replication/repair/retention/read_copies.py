@@ -70,7 +70,7 @@ class ReadCopies:
         if store.memory.would_protect(key, record):
             return True
         store.uses.set_clock(self._clock.now_unix_ms(now.unix_ms))
-        if self.awaits_scan:  # The store's list is in doubt.
+        if self.awaits_scan:  # The store's list may be outdated.
             has_room = store.memory.fits_freely(key, record)
         else:
             is_steady = self._refusals.get(hash(key), 0) >= STEADY_REFUSALS
