@@ -103,7 +103,7 @@ def _exit_ages_s(survey: Survey, member: NodeId) -> list[float]:
 def _lost(survey: Survey) -> set[NodeId]:
     """Return the members that no answering node reaches, apart from those that have stopped in good order.
 
-    On a small side, gossip doubts itself, and needs minutes for all its verdicts. So once it doubts one member,
+    On a small side, gossip distrusts itself, and needs minutes for all its verdicts. So once it suspects one member,
     those count too that have been disconnected and unheard.
     """
     reached = _reached_by_peers(survey)
@@ -121,8 +121,8 @@ def _lost(survey: Survey) -> set[NodeId]:
                 dead.add(member)
         elif down_s is not None and not survey.is_heard_within(member, down_s):
             unheard.add(member)
-    doubted = (survey.rows[member] for member in dead | unheard if not _exit_observers(survey, member))
-    return dead | unheard if any(row["gossip"]["state"] != "alive" and _may_run(row) for row in doubted) else dead
+    suspected = (survey.rows[member] for member in dead | unheard if not _exit_observers(survey, member))
+    return dead | unheard if any(row["gossip"]["state"] != "alive" and _may_run(row) for row in suspected) else dead
 
 
 def _reached_by_peers(survey: Survey) -> set[NodeId]:

@@ -64,7 +64,7 @@ def _cause(survey: Survey, findings: Sequence[Finding], outlook: Outlook) -> Fin
     cause = first(Trait.CAN_FAIL_REQUESTS) or first(Trait.ETCD if needs_etcd else Trait.NONE)
     if cause or _OF_OWNERS.isdisjoint(reasons):
         return cause
-    if silent := sorted((outlook.down | outlook.doubtful).intersection(survey.entries) - survey.views.keys()):
+    if silent := sorted((outlook.down | outlook.degraded).intersection(survey.entries) - survey.views.keys()):
         evidence = (f"{survey.name(member)} did not respond: {survey.entries[member]['reason']}" for member in silent)
         known = next((found for found in ranked if found["code"] == "no-status"), None)
         return known or finding(survey, "no-status", silent, evidence) | {"nodes": []}

@@ -4,7 +4,7 @@ A key can do without so many of its owners, and no more. Each zone, or else each
 
     an owner is    if                                                               too many of them mean
     down           it is stopped, gets no requests, or its ring is not confirmed    requests fail
-    doubtful       it did not respond, is catching up, or has a wrong clock         requests may fail
+    degraded       it did not respond, is catching up, or has a wrong clock         requests may fail
 
 This node cannot do without itself: while its ring is not confirmed, it refuses all requests for the keys that it owns.
 
@@ -33,7 +33,7 @@ class Outlook(NamedTuple):
     is_outage: bool = False
     """Whether they fail for lack of owners."""
     down: frozenset[NodeId] = frozenset()
-    doubtful: frozenset[NodeId] = frozenset()
+    degraded: frozenset[NodeId] = frozenset()
     needs_confirmation: bool = False
     """Whether this node has no ring, or an owner is down only because nothing confirms its ring."""
 
@@ -110,8 +110,8 @@ class _OwnerStates:
         )
 
     def weak(self, members: Iterable[NodeId]) -> frozenset[NodeId]:
-        """Return those that are down or doubtful."""
-        return frozenset(it for it in members if self.is_absent(it) or self.is_unconfirmed(it) or self._is_doubtful(it))
+        """Return those that are down or degraded."""
+        return frozenset(it for it in members if self.is_absent(it) or self.is_unconfirmed(it) or self._is_degraded(it))
 
     def is_absent(self, member: NodeId) -> bool:
         """Return whether a member is stopped, or this node sends it no requests."""
@@ -125,7 +125,7 @@ class _OwnerStates:
         views = self._survey.views.get(member)
         return views is not None and views["unconfirmed_s"] >= UNCONFIRMED_S
 
-    def _is_doubtful(self, member: NodeId) -> bool:
+    def _is_degraded(self, member: NodeId) -> bool:
         survey = self._survey
         signs, info = survey.signs[member].get(survey.node_id), survey.infos.get(member)
         if member in self.off_clock or (signs is not None and signs["disconnected_s"] is not None):

@@ -140,10 +140,10 @@ def _redundancy(survey: Survey, faults: Sequence[Finding], slots_by_copies: Sequ
         return "no-quorum" if down and copies < needed else "reduced"  # An owner that is still copying answers too.
 
     fewest = next(copies for copies, slots in enumerate(slots_by_copies) if slots)
-    doubtful = sum(
+    degraded = sum(
         row["gossip"]["state"] in ("alive", "suspect") and row["id"] not in survey.restarting for row in down
     )
-    spare = min(fewest - doubtful, full) - needed  # The copies of doubtful owners have been counted as live.
+    spare = min(fewest - degraded, full) - needed  # The copies of degraded owners have been counted as live.
     if survey.own["etcd"]["state"] == "unreachable":  # Then most owners must confirm the ring.
         spare = min(spare, len(owners) - len(down) - (len(owners) // 2 + 1))
     held = {0: "no live copy", 1: "1 copy"}.get(fewest, f"{fewest} copies")
@@ -151,7 +151,7 @@ def _redundancy(survey: Survey, faults: Sequence[Finding], slots_by_copies: Sequ
         percent = 100 * slots_by_copies[fewest] // SLOTS
         remark = f"while {f'{percent} %' if percent else slots_by_copies[fewest]} of the slots have {held}"
     else:
-        remark = "while a node is suspected" if doubtful else f"at once; {_copies_of_keys(survey, faults, fewest)}"
+        remark = "while a node is suspected" if degraded else f"at once; {_copies_of_keys(survey, faults, fewest)}"
     states = [state(copies) for copies in range(len(slots_by_copies))]
     return {"failures_tolerated": max(0, spare), "redundancy": remark, "copy_states": states}
 

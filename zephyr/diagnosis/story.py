@@ -157,7 +157,7 @@ class _Narrator:
         return f"{noticed}, etcd not yet" if has_lease and incident["back_s"] is None else noticed
 
     def _cost(self) -> str:
-        """Any node may be the first to know of a loss, or of a reason to doubt."""
+        """Any node may be the first to know of a loss, or of a reason to expect one."""
         if all(views["data_loss"]["assessed"] and not self._has_loss(views) for views in self._survey.views.values()):
             return ", and ".join(filter(None, ("No slot lost its data", self._requests(begins_sentence=False))))
         return self._requests()

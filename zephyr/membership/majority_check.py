@@ -201,9 +201,9 @@ class MajorityCheck:
         answered_s, own_id = self._answered_s, self._own_id
         members = {item for votes in self._groups for item in votes if self._swim.is_live(item)}
         awaited = [item for item in members if answered_s.get(item, -inf) < self._round_s]
-        doubted = self._accounting.missing | self._accounting.gone
+        unaccounted = self._accounting.missing | self._accounting.gone
         # Each node begins after its own id, so that not all ask the same members.
-        return sorted(awaited, key=lambda item: (item in doubted, item < own_id, item))
+        return sorted(awaited, key=lambda item: (item in unaccounted, item < own_id, item))
 
     def _first_choice(self, awaited: list[NodeId]) -> set[NodeId]:
         """Return the first of these members that have half of the votes of each group, and a few more."""

@@ -18,7 +18,7 @@ The states are:
     state          when                                                          until    must refetch
     out            the newest record has no place for this node                  -        -
     owner          a source confirms the ring                                    t        no
-    unconfirmed    no source does, this node is outvoted, or its id is in doubt  past     no
+    unconfirmed    no source does, this node is outvoted, or its id is contested past     no
     returning      this node was removed and added again, and its peers          past     yes; it is an owner again when
                    wrote without it in between                                            the new ring is in use
 

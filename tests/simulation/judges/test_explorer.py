@@ -24,7 +24,7 @@ QUICK = {
     "cas at n1, cas at n2; n2 missed a deletion": EVERY_ORDER,
     "delete at n2, get at n3; n2 behind; clocks n3 n2; idle n2": EVERY_ORDER,
     "getdel at n1, get at n2; last copy at n3": EVERY_ORDER,
-    "incr at n1, incr at n2; just updated; clocks n1 n2; doubters n2": Bounds(2, may_overtake=True),
+    "incr at n1, incr at n2; just updated; clocks n1 n2; bypassers n2": Bounds(2, may_overtake=True),
     "set at n2, incr at n4; n1 behind; clocks n2 n4": Bounds(0, faults=FAULTS),
     "set at n4, getdel at n1, set at n2; absent; clocks n4 n1 n2": Bounds(1, may_overtake=True),
     "incr at n4, incr at n4, set at n3; present; together n4; then hang n1, return n1": Bounds(0),
@@ -174,7 +174,7 @@ def test_a_failure_prints_a_script_that_fails_alike_until_the_bug_is_gone(monkey
     path = tmp_path / "script.txt"
     with monkeypatch.context() as changed:
         changed.setattr(Promises, "add", lambda *_: None)
-        result = explore(parse_case("incr at n2, incr at n1; absent; clocks n1 n2; doubters n2; wary n1"), Bounds(2))
+        result = explore(parse_case("incr at n2, incr at n1; absent; clocks n1 n2; bypassers n2; wary n1"), Bounds(2))
         assert "no order of the calls explains" in result.violation
         assert "n1 calls n2: READ" in result.script or "n1 calls n2: DIGEST" in result.script
         assert replay(result.script) == (result.script, result.violation)

@@ -204,11 +204,11 @@ def test_a_coordinator_decodes_a_long_reply_in_slices(client, monkeypatch):
 def test_an_owner_with_a_long_command_is_not_passed_over_for_late_answers(monkeypatch):
     client = SlicedHashClient(monkeypatch, slice_s=0.3)
     cluster = client.cluster
-    monkeypatch.setattr(outliers, "DOUBT_S", -1.0)
+    monkeypatch.setattr(outliers, "DEGRADED_AFTER_S", -1.0)
     monkeypatch.setattr(outliers, "LATE_LOADED_ROUND_TRIPS", 0)
     monkeypatch.setattr(outliers, "LATE_MAX", 1)
     client.begin_long(client.first, hset(MORE))
-    client.updates(client.outsider).outliers.doubt(client.first, cluster.instant())
+    client.updates(client.outsider).outliers.mark_degraded(client.first, cluster.instant())
     cluster.submit(client.outsider, ReadRequest(KEY))  # It ends the turn.
     cluster.wait(0.5)
     assert client.share(client.first).tasks

@@ -33,7 +33,9 @@ def test_during_a_long_update_a_stalled_owner_keeps_that_key_and_loses_the_other
 
 def test_after_the_reply_every_coordinator_leaves_a_hung_owner_at_once(client):
     long = client.begin_long(client.outsider, hset(MORE))
-    client.updates(client.second).outliers.doubt(client.first, client.cluster.instant())  # It hears of the long work.
+    client.updates(client.second).outliers.mark_degraded(
+        client.first, client.cluster.instant()
+    )  # It hears of the long work.
     assert client.end_of(long) == [len(MORE)]
     client.cluster.stop(client.first)
     for node_id in (client.outsider, client.second):

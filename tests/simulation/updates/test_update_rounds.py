@@ -313,7 +313,7 @@ def test_slow_probes_pass_while_the_other_peers_are_slow_too(took_s):
     detector = coordinator.updates.outliers
     for second in range(0, 3 * outliers.LATE_MAX, 3):
         detector.poll(at(second))
-        detector.doubt("n2", at(second))
+        detector.mark_degraded("n2", at(second))
         [probe, _ask_busy] = sends(coordinator.end_turn(at(second)))
         detector.poll(at(second + took_s))
         coordinator.replied(probe.call_id, Status.OK, encode_outcome(Outcome()).encode(), at(second + took_s))

@@ -52,7 +52,7 @@ class Judge:
         if contents not in self._reads:
             self._reads[contents] = self._read(contents)
         case = self._world.case
-        is_troubled = bool(state.course.happened or case.doubters or case.healing or case.apart)
+        is_troubled = bool(state.course.happened or case.bypassers or case.healing or case.apart)
         has_fault = is_troubled or state.fault not in ("", "eviction")
         facts = state.log, self._reads[contents], has_fault
         if facts not in self.verdicts:
