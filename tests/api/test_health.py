@@ -25,7 +25,7 @@ def said(
     ring: tuple[str, str] = ("7", "aa11"),
     drained: Sequence[str] = (),
     etcd: str = "",
-    doubts: Sequence[tuple[str, str]] = (),
+    disagreements: Sequence[tuple[str, str]] = (),
     gone: Sequence[str] = (),
     verdict: str = "gossip-first",
     **info: Any,
@@ -33,7 +33,7 @@ def said(
     """Return the entry of a node in `/debug/cluster`. Without changes, the node is healthy."""
     if silence:
         return {"id": name, "answered": False, "reason": silence, "views": None, "info": None}
-    members = [{"id": member, "verdict": verdict, "reason": reason} for member, reason in doubts]
+    members = [{"id": member, "verdict": verdict, "reason": reason} for member, reason in disagreements]
     members += [{"id": member, "verdict": "agree", "gossip": {"state": "dead"}} for member in gone]
     views = {
         "node": name, "members": members, "etcd": {"state": "unreachable" if etcd else "connected", "reason": etcd},
@@ -108,7 +108,7 @@ def test_a_zone_that_is_too_small_gets_a_notice_and_is_no_problem():
     ],
 )
 def test_advertise_is_named_for_a_running_member_that_most_cannot_reach(gossip, in_ring, answers, cut_from, is_named):
-    nodes = [said(name, doubts=[("n3", "why")] * (index < cut_from)) for index, name in enumerate(("n1", "n2"))]
+    nodes = [said(name, disagreements=[("n3", "why")] * (index < cut_from)) for index, name in enumerate(("n1", "n2"))]
     for node in nodes[:cut_from]:
         [row] = node["views"]["members"]
         row["gossip"]["state"], row["etcd"]["state"] = gossip, "registered"
@@ -159,20 +159,20 @@ def test_a_ring_that_is_changing_is_a_problem_although_no_node_has_slots_to_copy
 
 
 def test_a_problem_that_several_nodes_report_is_listed_once():
-    document = health_page("n1", [said(name, doubts=[("n4", "gossip says dead")]) for name in NAMES], [])
+    document = health_page("n1", [said(name, disagreements=[("n4", "gossip says dead")]) for name in NAMES], [])
     assert document["problems"] == ["n4: gossip says dead"]
 
 
 def test_a_dead_member_is_a_problem_only_while_it_is_in_the_ring():
     others = [said("n2"), said("n3", "connection refused")]
     assert health_page("n1", [said("n1", gone=["n3"]), *others], [])["healthy"], "it is out of the ring"
-    first = said("n1", gone=["n3"], doubts=[("n3", "gossip says dead")])
+    first = said("n1", gone=["n3"], disagreements=[("n3", "gossip says dead")])
     assert health_page("n1", [first, *others], [])["problems"] == ["n3: gossip says dead"]
 
 
 def test_a_node_that_is_starting_says_so_and_blames_nobody_else():
     rows = [(name, "etcd cannot be reached from here") for name in NAMES]
-    nodes = [said("n1"), said("n2", ring=("0", ""), verdict="unconfirmed", doubts=rows), said("n3")]
+    nodes = [said("n1"), said("n2", ring=("0", ""), verdict="unconfirmed", disagreements=rows), said("n3")]
     assert health_page("n2", nodes, [])["problems"] == ["n2 is starting, and has no ring yet"]
     assert health_page("n1", nodes, [])["problems"] == ["n2 has no ring, n1 has ring 7"]
     nodes[1] = said("n2", ring=("0", ""), etcd="connection refused")
@@ -192,7 +192,7 @@ def test_missing_copies_are_counted_over_all_members():
 
 def test_an_outage_of_etcd_is_one_problem_and_not_one_for_each_member():
     rows = [(name, "etcd cannot be reached") for name in NAMES]
-    first = said("n1", etcd="refused", verdict="unconfirmed", doubts=rows)
+    first = said("n1", etcd="refused", verdict="unconfirmed", disagreements=rows)
     assert disputed_members(first) == {}
     assert health_page("n1", [first], [])["problems"] == ["n1 cannot reach etcd: refused"]
 

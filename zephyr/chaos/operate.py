@@ -54,7 +54,7 @@ class Tally:
 
     def __init__(self) -> None:
         self.played = self.expected = 0
-        self._looks = self._needless_doubts = 0
+        self._looks = self._needless_warnings = 0
         self.failures: Counter[str] = Counter()
         self.moments: Counter[str] = Counter()
         self._excuses: Counter[Excuse] = Counter()
@@ -67,7 +67,7 @@ class Tally:
             return
         self.played += 1
         self._looks += result.looks
-        self._needless_doubts += result.needless_doubts
+        self._needless_warnings += result.needless_warnings
         self.moments.update({step.when for step in result.sequence.steps})
         self._excuses.update(result.excuses)
         if failure := surprise(result.sequence, result.failure):
@@ -87,7 +87,7 @@ class Tally:
         ):
             if counts:
                 print(f"\n{title}", *(f"{count:8}  {name}" for name, count in sorted(counts.items())), sep="\n")
-        print(f"\nThe page doubted requests that worked in {self._needless_doubts} of {self._looks} looks")
+        print(f"\nThe page warned of requests that worked in {self._needless_warnings} of {self._looks} looks")
 
 
 def replay_command(sequence: Sequence) -> str:

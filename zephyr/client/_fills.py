@@ -109,7 +109,7 @@ class Fill:
         self._requests = Requests(outages, order=key.order if type(key) is OrderedKey else "")
         self._key, self._policy, self._stats = key, policy, stats
         self._claim: _Claim | None = None
-        self._in_doubt: tuple[_Claim, ...] = ()
+        self._unsettled: tuple[_Claim, ...] = ()
         """The claims that may still land, and that neither were adopted nor are being swept. All have one key."""
         self._has_left_node = False
         """Whether one of its claims was abandoned at a silent node."""
@@ -128,7 +128,7 @@ class Fill:
             if found and isinstance(entry, Entry):
                 if not self._is_aged(entry) or not (yield from self._wins_refresh(entry)):
                     self._stats.hits += 1
-                    if self._in_doubt:
+                    if self._unsettled:
                         yield from self._begin_sweep()
                     return found
                 log.debug("%.200r misses: aged", self._key)
@@ -198,15 +198,15 @@ class Fill:
 
     def _begin_sweep(self) -> FillSteps[None]:
         """Begin a sweep, if its first look is free or can be paid now. That bounds the number of sweeps."""
-        if (claims := self._in_doubt) and (self._has_left_node or self._outages.looks.try_spend(1)):
+        if (claims := self._unsettled) and (self._has_left_node or self._outages.looks.try_spend(1)):
             sweep = _sweep(self._outages, claims, is_free=self._has_left_node)
             with contextlib.suppress(ClientError):
                 yield Operation(_in_background(sweep), is_write=False)
-        self._in_doubt = ()
+        self._unsettled = ()
 
     def _settle(self, claim: _Claim) -> None:
         """Note that a claim has landed."""
-        self._in_doubt = tuple(other for other in self._in_doubt if other != claim)
+        self._unsettled = tuple(other for other in self._unsettled if other != claim)
 
     # --- the right to store -------------------------------------------------------------------------
 
@@ -238,7 +238,7 @@ class Fill:
 
     def _try_adopt(self, lease: Entry) -> bool:
         """Make a stored lease this caller's present claim, if it is one that this caller has sent."""
-        own = [claim for claim in (self._claim, *self._in_doubt) if claim and claim.body == lease.value]
+        own = [claim for claim in (self._claim, *self._unsettled) if claim and claim.body == lease.value]
         if own:
             self._claim = own[0]
             self._settle(own[0])
@@ -276,7 +276,7 @@ class Fill:
         try:
             return (yield from self._requests.put(claim.key, claim.body, MARKER_TYPE, ttl_s, etag))
         except (OutcomeUnknownError, GeneratorExit) as error:
-            self._in_doubt += (claim,)
+            self._unsettled += (claim,)
             self._has_left_node |= isinstance(error, AbandonedWriteError)
             raise
 

@@ -132,7 +132,7 @@ class CheckBudget:
 
 
 class LookBudget:
-    """A token bucket for the looks for fill leases that may have landed late. Overload leaves many of them in doubt."""
+    """A token bucket for the looks for fill leases that may have landed late. Overload leaves many of them unsettled."""
 
     def __init__(self) -> None:
         self._tokens = SAVED_LOOKS_FIRST

@@ -183,7 +183,7 @@ class Attempts:
         self._wait_left_s = wait_max_s
         self._failures: list[Failed] = []
         self._refusal: Response | None = None
-        self._is_in_doubt = False
+        self._is_outcome_unknown = False
         self._was_reached = False
 
     def fail_over(self, result: Failed | Response) -> bool:
@@ -191,11 +191,11 @@ class Attempts:
         _log_failure(result)
         if isinstance(result, Failed):
             self._failures.append(result)
-            self._is_in_doubt |= result.was_sent
+            self._is_outcome_unknown |= result.was_sent
             self._was_reached |= result.was_sent
             return self._may_go_on()
         self._refusal, self._was_reached = result, True
-        self._is_in_doubt |= result.is_inconclusive
+        self._is_outcome_unknown |= result.is_inconclusive
         if result.status == 429 and result.retry_after is not None:
             return False  # Trying every node would multiply the load on an overloaded cluster.
         self._retries -= 1
@@ -233,7 +233,7 @@ class Attempts:
         details = [*self._failures, *([response.error()] if response else [])]
         detail = "; ".join(map(str, details))
         error: ClientError
-        if self._is_in_doubt and self.request.is_write and not (response and response.status == 404):
+        if self._is_outcome_unknown and self.request.is_write and not (response and response.status == 404):
             status = response.status if response else None
             error = OutcomeUnknownError(f"{detail}: it is unknown whether the request was carried out", status)
         elif response is not None:
@@ -247,7 +247,7 @@ class Attempts:
         left_s = self._give_up_at_s - monotonic_s() - pause_s
         if 0 < left_s < self.request.timeout_s:
             self.request = self.request._replace(timeout_s=left_s)
-        return left_s > 0 and (self.request.is_idempotent or not self._is_in_doubt)
+        return left_s > 0 and (self.request.is_idempotent or not self._is_outcome_unknown)
 
 
 Attempt: TypeAlias = Callable[[Address, Request], Steps[Response | Failed]]
@@ -306,7 +306,7 @@ class Nodes:
 
     def next_after(self, tried: list[Address]) -> Steps[Address | None]:
         """Follow the failover order. Failed nodes come later, and another address of the first node comes last."""
-        doubtful: list[tuple[bool, Url, str, Address]] = []
+        fallbacks: list[tuple[bool, Url, str, Address]] = []
         for host in self.table.view().order:
             if not host.addresses:
                 yield from self.resolve(host, PROBE.timeout_s)
@@ -314,8 +314,8 @@ class Nodes:
                 if node not in tried:
                     if not (is_same := _may_be_same(tried[0], node)) and not node.has_failed:
                         return node
-                    doubtful.append((is_same, node.url, node.ip, node))
-        return min(doubtful, key=lambda item: item[:3])[3] if doubtful else None
+                    fallbacks.append((is_same, node.url, node.ip, node))
+        return min(fallbacks, key=lambda item: item[:3])[3] if fallbacks else None
 
     def leave(self, node: Address, other: Address) -> None:
         """Avoid a node that is silent, while another has answered."""

@@ -112,7 +112,7 @@ class BroadcastPrefixes:
                 found += [reader for reader in readers if reader is not writer]
         return found
 
-    def doubt(self, reason: Reason) -> None:
+    def schedule_clear(self, reason: Reason) -> None:
         """Note that lines may be missing, or may have come before their change could be read everywhere."""
         self._clear_reason = reason
 

@@ -38,15 +38,15 @@ class Feed:
 class Feeds:
     """Decides from the feeds of all ring members which reads are still covered."""
 
-    def __init__(self, write_s: float, doubt: Callable[[float], None]) -> None:
-        """`doubt` gets the monotonic second from which reads are no longer covered; -inf for all."""
+    def __init__(self, write_s: float, invalidate_since: Callable[[float], None]) -> None:
+        """`invalidate_since` gets the monotonic second from which reads are no longer covered; -inf for all."""
         self.all: list[Feed] = []
         self.generation = 0
         """Grows when a journal is lost or found, and when the ring changes."""
         self._by_id: dict[NodeId, Feed] = {}
         self._write_s = write_s
         self._write_need = 0
-        self._doubt = doubt
+        self._invalidate_since = invalidate_since
         self._left_s: dict[NodeId, float] = {}
         """When recent members have left the ring. Their last lines may be unread."""
         self._confirmed_s = -inf
@@ -106,7 +106,7 @@ class Feeds:
         if -inf < self._confirmed_s < now_s - SILENCE_S:
             self._confirmed_s = -inf
             self.generation += 1
-            self._doubt(-inf)
+            self._invalidate_since(-inf)
 
     def lose(self, feed: Feed) -> None:
         """Note that lines of a journal are missing."""
@@ -119,4 +119,4 @@ class Feeds:
         since_s = heard_s - self._write_s
         gap_ends_s = [*[feed.gap_until_s for feed in self.all], *self._left_s.values()]
         self.generation += 1
-        self._doubt(-inf if sum([end_s > since_s for end_s in gap_ends_s]) >= self._write_need else since_s)
+        self._invalidate_since(-inf if sum([end_s > since_s for end_s in gap_ends_s]) >= self._write_need else since_s)

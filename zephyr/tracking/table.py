@@ -43,7 +43,7 @@ class TrackingTable:
     """Records the readers' copies, and invalidates them after a change, an expiry, a gap or a lack of memory."""
 
     def __init__(self, account: MemoryAccount, tell: Callable[[TrackingReader, Key, Reason], None]) -> None:
-        self.doubted_s = inf
+        self.invalid_since_s = inf
         """Entries read from this monotonic second on must be invalidated, because a journal has a gap."""
         self.aged_s = -inf
         """Entries read before this monotonic second must be invalidated for their age."""
@@ -137,11 +137,11 @@ class TrackingTable:
         for reader in [*self._held]:
             self.forget(reader)
         self.listed.clear()
-        self.doubted_s = inf
+        self.invalid_since_s = inf
 
-    def doubt_since(self, since_s: float) -> None:
+    def invalidate_since(self, since_s: float) -> None:
         """Let the next steps invalidate the reads from this monotonic second on."""
-        self.doubted_s = min(self.doubted_s, since_s)
+        self.invalid_since_s = min(self.invalid_since_s, since_s)
 
     def expire_before(self, aged_s: float) -> None:
         """Let the next steps invalidate the reads before this monotonic second."""
@@ -150,9 +150,9 @@ class TrackingTable:
     def step(self, now_s: float) -> int:
         """Do the most urgent thing that is due. Return its work in invalidations; 0 if there is none."""
         listed = self.listed
-        if listed.newest is not None and listed.newest.read_s >= self.doubted_s:
+        if listed.newest is not None and listed.newest.read_s >= self.invalid_since_s:
             return self._invalidate(listed.newest, "gap")
-        self.doubted_s = inf
+        self.invalid_since_s = inf
         if listed.has_ended(now_s):
             ended = listed.pop_ended()
             return self._invalidate(ended, ended.reason)
@@ -164,7 +164,7 @@ class TrackingTable:
 
     def is_urgent(self, now_s: float) -> bool:
         """Return whether `step` has copies left that may be outdated, without their readers knowing."""
-        return self.doubted_s < inf or self.listed.has_ended(now_s)
+        return self.invalid_since_s < inf or self.listed.has_ended(now_s)
 
     def _invalidate(self, entry: TrackedEntry, reason: Reason) -> int:
         self.listed.discard(entry)

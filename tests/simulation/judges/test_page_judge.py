@@ -139,7 +139,7 @@ def test_the_judge_counts_a_doubt_of_requests_that_work(monkeypatch, doubts):
     cluster = start_cluster(3)
     judge = PageJudge(cluster)
     cluster.wait(JUDGED_S)
-    assert (judge.look_count, judge.needless_doubt_count, judge.failure) == (1, doubts, "")
+    assert (judge.look_count, judge.needless_warning_count, judge.failure) == (1, doubts, "")
 
 
 def evict(cluster):

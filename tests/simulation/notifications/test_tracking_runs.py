@@ -20,7 +20,7 @@ from zephyr.tracking.readers import TrackingReader
 from zephyr.tracking.table import TrackingTable
 from zephyr.tracking.tracker import Tracker
 
-DOUBT, TELL = Tracker._doubt, Tracker._tell
+INVALIDATE_SINCE, TELL = Tracker._invalidate_since, Tracker._tell
 CHANGES, EXPIRY, AGE = "told of changes", "told of expiry", "maximum age"
 KEY = b"key/1"
 
@@ -112,15 +112,15 @@ def silent_about(silent):
 
 
 def doubting(is_heeded):
-    def doubt(tracker, since_s, reason="lost"):
-        return DOUBT(tracker, since_s, reason) if is_heeded(since_s, reason) else None
+    def invalidate_since(tracker, since_s, reason="lost"):
+        return INVALIDATE_SINCE(tracker, since_s, reason) if is_heeded(since_s, reason) else None
 
-    return Tracker, "_doubt", doubt
+    return Tracker, "_invalidate_since", invalidate_since
 
 
 def loses_only_recent_reads(feeds, heard_s):
     feeds.generation += 1
-    feeds._doubt(max(0.0, heard_s - feeds._write_s))
+    feeds._invalidate_since(max(0.0, heard_s - feeds._write_s))
 
 
 def tells_once(reader, key, _reason):

@@ -100,13 +100,13 @@ class _Key:
         troubles, period = self._troubles, (call.invoked_s, call.completed_s)
         has_problems = troubles.faults.touch(*period)
         flushes: list[Fact] = ["flush runs"] if call.is_read and self._flushes.touch(*period) else []
-        doubts: dict[Fact, bool] = {
+        possible: dict[Fact, bool] = {
             "unknown outcome": call.outcome == "info",
             "ring changes": troubles.ring_changes.touch(*period),
             "fault": has_problems,
             "plain write": call.is_plain_write,
         }
-        facts = [fact for fact, holds in doubts.items() if holds]
+        facts = [fact for fact, holds in possible.items() if holds]
         evicted_s = self.own.last_eviction_s(call.completed_s if call.outcome != "info" else inf)
         wrong_clocks_s = [from_s for from_s, until_s in troubles.wrong_clocks if until_s >= call.invoked_s]
         return Terms(

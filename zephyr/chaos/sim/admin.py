@@ -49,7 +49,7 @@ def debug_cluster(simulation: Simulation, host: Name) -> Any:
 def collected(simulation: Simulation, host: Name) -> list[NodeEntry]:
     """Return the documents on which a running node bases its diagnosis. They count as taking no time."""
     endpoints = _asking(simulation, host)
-    entries, _ = asyncio.run(endpoints.collector.doubts(endpoints.served_node().view, endpoints.own_entry))
+    entries, _ = asyncio.run(endpoints.collector.disagreements(endpoints.served_node().view, endpoints.own_entry))
     return [entry | {"took_ms": 0.0} for entry in entries]
 
 

@@ -52,7 +52,7 @@ class BulkClient:
         self._rng = random.Random(f"bulk/{simulation.seed}")
         self._keys = (key for key in (b"%b%d" % (PREFIX, number) for number in count()) if key_slot(key) >= FIRST_SLOT)
         self._live: dict[bytes, float] = {}
-        self._doubtful: dict[bytes, float] = {}
+        self._unsure: dict[bytes, float] = {}
         """Keys that a flush with an unknown outcome may have removed."""
         self._flushed: dict[bytes, float] = {}
         self._scans: list[_Scan] = []
@@ -105,10 +105,10 @@ class BulkClient:
             return
         outcome = yield from self._ask(host, FlushRequest(PREFIX, stamp.version, FLUSH_TIMEOUT_S))
         if outcome.failure is None:
-            self._flushed |= self._live | self._doubtful
-            self._live, self._doubtful = {}, {}
+            self._flushed |= self._live | self._unsure
+            self._live, self._unsure = {}, {}
         elif outcome.failure is Failure.UNKNOWN:
-            self._live, self._doubtful = {}, self._doubtful | self._live
+            self._live, self._unsure = {}, self._unsure | self._live
 
     def _scan(self) -> Steps:
         """List all keys, each page through another node."""

@@ -53,12 +53,12 @@ class KeyFacts:
                 self._owners[node_id, key] = owners
                 self._history.add(KeyFact("owners", name, node_id, self._simulation.now_s, owners))
 
-    def doubt(self) -> None:
+    def note_out_of_sync(self) -> None:
         """Note that the cluster is out of sync."""
         self._unsure = dict.fromkeys(self._names)
 
     def note_agreements(self) -> None:
-        """Record the value of each doubted key whose owners agree again. All nodes must be in sync."""
+        """Record the value of each such key whose owners agree again. All nodes must be in sync."""
         simulation = self._simulation
         if any(item.node.hints.pending for item in simulation.nodes.values()):
             return

@@ -7,7 +7,7 @@
 
 The judge reads the page and sends its requests in a copy of the process, so the run goes on as it would without it. It
 reads the page twice: as an idle node shows it, and after the node has counted the requests that have failed.
-It also counts the needless doubts: the looks at which the outlook is not `work`, although all its requests succeed.
+It also counts the needless warnings: the looks at which the outlook is not `work`, although all its requests succeed.
 """
 
 import re
@@ -80,7 +80,7 @@ class PageJudge:
         self.failure = ""
         """The first violation. It begins with the name of the rule."""
         self.look_count = 0
-        self.needless_doubt_count = 0
+        self.needless_warning_count = 0
         self._simulation = simulation
         self._situation: Hashable = None
         self._due_s = inf
@@ -102,7 +102,7 @@ class PageJudge:
             self._due_s = inf
             self.failure, is_needless = in_copy(partial(self._look, hosts[self.look_count % len(hosts)]))
             self.look_count += 1
-            self.needless_doubt_count += is_needless
+            self.needless_warning_count += is_needless
         simulation.at(simulation.now_s + TICK_S, self._tick)
 
     def _running(self) -> list[str]:
@@ -134,7 +134,7 @@ class PageJudge:
     # --- in the copy ------------------------------------------------------------------------------------
 
     def _look(self, host: str) -> tuple[str, bool]:
-        """Return the first violation, and whether the page has doubted needlessly."""
+        """Return the first violation, and whether the page has warned needlessly."""
         self._is_copy = True
         simulation = self._simulation
         simulation.time_out_first_connections(host)

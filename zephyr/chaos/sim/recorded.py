@@ -110,7 +110,7 @@ class RecordedSimulation(Simulation):
             self.fault(fault, (node_id,), at_s, self.now_s)
         super().start(node_id, host)
         self._key_facts.watch(self.nodes[host or node_id])
-        self._key_facts.doubt()
+        self._key_facts.note_out_of_sync()
 
     def crash(self, node_id: NodeId) -> None:
         """Kill a node, unless its process has ended already. Its clients see the end of their connections."""
@@ -349,7 +349,7 @@ class RecordedSimulation(Simulation):
             self.history.add(Recovered(self.now_s))
             self._key_facts.note_agreements()
         else:
-            self._key_facts.doubt()
+            self._key_facts.note_out_of_sync()
         return is_serving
 
     def take_stock(self, keys: list[bytes]) -> None:

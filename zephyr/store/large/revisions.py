@@ -27,7 +27,7 @@ PIN_MS: Final = 3000
 IDLE_MS: Final = 500
 KEPT_BYTES: Final = 240
 """Memory of a kept revision or delta beside its content."""
-DOUBTFUL_SHARE: Final = 1 / 64
+INHERITED_SHARE_MAX: Final = 1 / 64
 """A revision inherits the charge of a dropped successor. Beyond this share of its size, it is measured again."""
 _JUST_NOW: Final = -1
 
@@ -42,7 +42,7 @@ class RevisionLink:
         self.newer: RevisionLink | None = None
         self.size_bytes = 0
         """The memory charged to this revision. 0 for the latest body, which the store charges to the head."""
-        self.doubtful_bytes = 0
+        self.unmeasured_bytes = 0
         self.is_recent = False
         self.is_end = False
         """Whether it has been the end of its chain ever since it was made."""
@@ -123,7 +123,7 @@ class RevisionCache:
 
     def _measure(self, link: RevisionLink) -> int:
         following: OrderedMap = EMPTY if link.newer is None else link.newer.body.entries
-        link.doubtful_bytes = 0
+        link.unmeasured_bytes = 0
         return unshared_bytes(link.body.entries, following) + KEPT_BYTES
 
     def _charge(self, link: RevisionLink, size_bytes: int) -> None:
@@ -165,9 +165,9 @@ class RevisionCache:
             newer.older = older
         if older is not None:
             older.newer = newer
-            older.doubtful_bytes += size_bytes
+            older.unmeasured_bytes += size_bytes
             inherited_bytes = older.size_bytes + size_bytes
-            if older.doubtful_bytes > older.body.entries.size_bytes * DOUBTFUL_SHARE:
+            if older.unmeasured_bytes > older.body.entries.size_bytes * INHERITED_SHARE_MAX:
                 inherited_bytes = min(inherited_bytes, self._measure(older))
             self._charge(older, inherited_bytes)
         return older

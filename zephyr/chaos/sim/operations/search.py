@@ -67,8 +67,8 @@ class Result(NamedTuple):
     situations: dict[str, Hashable]
     """Moment after its last action -> the situation then."""
     looks: int = 0
-    needless_doubts: int = 0
-    """How often the page was judged, and how often it has doubted requests that worked."""
+    needless_warnings: int = 0
+    """How often the page was judged, and how often it has warned of requests that worked."""
 
 
 class Branch(NamedTuple):
@@ -107,8 +107,8 @@ def _attempt(play: Play, work: Callable[[], None]) -> Result:
     sequence = play.sequence
     if sequence.steps[-1:] == (Step("nothing"),):  # Each sequence ends so.
         sequence = sequence._replace(steps=sequence.steps[:-1])
-    looks, doubts = play.page.look_count, play.page.needless_doubt_count
-    return Result(sequence, failure, refusal, frozenset(play.watch.excuses), {}, looks, doubts)
+    looks, warnings = play.page.look_count, play.page.needless_warning_count
+    return Result(sequence, failure, refusal, frozenset(play.watch.excuses), {}, looks, warnings)
 
 
 def play_one(sequence: Sequence) -> Result:
