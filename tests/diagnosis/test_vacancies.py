@@ -76,16 +76,16 @@ def test_after_an_hour_a_dated_line_still_says_that_the_node_is_down():
 
 def test_a_node_that_never_knew_the_dead_one_learns_of_it_from_a_witness():
     script = Script("kill n5")
-    del script.witnesses["n1"]
+    del script.observers["n1"]
     shown = script.document(rows_of=lambda row: row["id"] != "n5")["overview"]
     assert (shown["summary"], shown["members"][0]["id"]) == ("Healed, but 1 of 5 nodes is down", "n5")
 
 
 def test_a_witness_that_was_paused_takes_no_earlier_node_for_a_replacement():
     script = Script()
-    late = script.witnesses.pop("n2")
+    late = script.observers.pop("n2")
     script.play("start x1, kill n5")
-    script.witnesses["n2"] = late
+    script.observers["n2"] = late
     late._swim = SimpleNamespace(status=lambda _node: SimpleNamespace(heard_s=100.0))
     script.show("n1")
     assert [change["id"] for change in late.changes(script.now_s)] == ["n5", "x1"]
@@ -94,10 +94,10 @@ def test_a_witness_that_was_paused_takes_no_earlier_node_for_a_replacement():
 
 def test_a_long_run_of_replacements_is_reported_within_its_bound_and_leaves_nobody_down():
     script = Script("start x0")
-    script.witnesses.pop("n2")
+    script.observers.pop("n2")
     for number in range(CHANGES_MAX // 2 + 3):
         script.play(f"kill x{number}, start x{number + 1}")
-    assert len(script.witnesses["n1"].changes(script.now_s)) == CHANGES_MAX
+    assert len(script.observers["n1"].changes(script.now_s)) == CHANGES_MAX
     assert script.down() == ""
 
 

@@ -198,7 +198,7 @@ def _is_misdirected(survey: Survey, observer: NodeId, contact: FailedContact) ->
 
 def _of_wrong_addresses(survey: Survey, contacts: dict[NodeId, list[FailedContact]]) -> Iterator[Cause]:
     evidence: defaultdict[NodeId, set[str]] = defaultdict(set)
-    witnesses: defaultdict[NodeId, set[NodeId]] = defaultdict(set)
+    observers: defaultdict[NodeId, set[NodeId]] = defaultdict(set)
     for observer, lasting in contacts.items():
         cut = {item["member"] for item in survey.infos[observer]["setup"]["contacts"] if item["port"] == "peer"}
         for contact in lasting:
@@ -213,10 +213,10 @@ def _of_wrong_addresses(survey: Survey, contacts: dict[NodeId, list[FailedContac
                 continue
             announced = f"{survey.name(member)} announces {contact['address']} as its {contact['port']} port"
             evidence[member].add(f"{announced}, but {found} there")
-            witnesses[member].add(observer)
-    if wrong := {member for member, ids in witnesses.items() if 2 * len(ids) >= len(contacts) - 1}:
+            observers[member].add(observer)
+    if wrong := {member for member, ids in observers.items() if 2 * len(ids) >= len(contacts) - 1}:
         texts = sorted(text for member in wrong for text in evidence[member])
-        yield Cause(finding(survey, "wrong-address", wrong, texts), wrong.union(*(witnesses[item] for item in wrong)))
+        yield Cause(finding(survey, "wrong-address", wrong, texts), wrong.union(*(observers[item] for item in wrong)))
 
 
 def _is_of_this_process(survey: Survey, contact: FailedContact) -> bool:

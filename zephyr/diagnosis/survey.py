@@ -81,7 +81,7 @@ class Survey:
             self._add_row(member, names[member], "dead", self.deaths[member])
 
     def _recall_stops(self) -> None:
-        """Date each stop by its earliest witness. Only the node that got an eviction knows of it."""
+        """Date each stop by its earliest observer. Only the node that got an eviction knows of it."""
         seen = [stop for views in self.views.values() for stop in views["observations"]["stops"]]
         over = {stop["id"] for stop in seen if not stop["is_expected"]}
         for stop in sorted(seen, key=lambda item: (item["age_s"], item["id"])):

@@ -6,7 +6,7 @@ What becomes of that node later is a matter of its own. Evicting a dead member f
 
 A member that has saved its state and lost its place leaves a vacancy too, for as long as it is expected back.
 
-One witness is enough, so a node that has restarted gives the same answer as the others. A witness that was paused or
+One observer is enough, so a node that has restarted gives the same answer as the others. An observer that was paused or
 cut off has missed packets, and has seen arrivals late. So the latest packet dates a death, and the earliest sight an
 arrival.
 """

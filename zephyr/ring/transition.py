@@ -33,7 +33,7 @@ class SurvivingRing:
         """Return the surviving owners of each of these consecutive slots."""
         before, following = self._ring.owners_of_range(slots), self._next.owners_of_range(slots)
         survivors = {owners: tuple([item for item in owners if item not in self._lost]) for owners in set(before)}
-        return [survivors[owners] or heirs for owners, heirs in zip(before, following, strict=True)]
+        return [survivors[owners] or new_owners for owners, new_owners in zip(before, following, strict=True)]
 
     def slots_of(self, node_id: NodeId) -> Sequence[int]:
         """Return the slots that a member owns, ascending."""

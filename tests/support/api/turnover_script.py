@@ -10,12 +10,12 @@ from zephyr.protocol.model import Member
 
 
 class Script:
-    """Shows the same views to the `Turnover` of each witness. Each step takes a second."""
+    """Shows the same views to the `Turnover` of each observer. Each step takes a second."""
 
     def __init__(self, steps=""):
         self.now_s, self.heard_s, self.started_s = 100.0, {}, dict.fromkeys(node_ids(5), 0.0)
         self.members = {node: {"gossip": "alive", "in_ring": True, "epoch": 1} for node in node_ids(5)}
-        self.witnesses = {node: Turnover(self, None) for node in ("n1", "n2")}
+        self.observers = {node: Turnover(self, None) for node in ("n1", "n2")}
         self.names = {}
         self.show("n1")
         self.play(steps)
@@ -37,8 +37,8 @@ class Script:
             SimpleNamespace(member=Member(item, "", "", "", row["epoch"]), is_restarting=False, **row)
             for item, row in self.members.items()
         ]
-        for witness in self.witnesses.values():
-            witness.follow(SimpleNamespace(members=rows, owners=["n1"]), self.now_s)
+        for observer in self.observers.values():
+            observer.follow(SimpleNamespace(members=rows, owners=["n1"]), self.now_s)
 
     def wait(self, seconds):
         self.now_s += int(seconds)
@@ -85,7 +85,7 @@ class Script:
         for row in rows:
             if row["gossip"]["state"] == "alive":
                 node = row["id"]
-                seen = self.witnesses[node].changes(self.now_s) if node in self.witnesses else []
+                seen = self.observers[node].changes(self.now_s) if node in self.observers else []
                 said = views(node, *filter(rows_of, rows), observations={"turnover": seen}, now_unix_ms=NOW_MS)
                 entries.append(answer(said, info(node, uptime_s=self.now_s - self.started_s[node])))
         return diagnosed(cluster(*entries))

@@ -170,14 +170,14 @@ class PageJudge:
     def _of_stops(self, screen: Screen, host: str, answered: list[NodeId]) -> Iterator[tuple[str, str]]:
         simulation = self._simulation
         record = simulation.node(host).record
-        witnesses = {simulation.nodes[node_id].address for node_id in answered}
+        observers = {simulation.nodes[node_id].address for node_id in answered}
         counted = {row["id"] for row in screen.overview["members"]}
         said = " ".join(f"{it['summary']} {it['next_step']}" for it in screen.findings if it["present"])
         for member, (since_s, seen_by) in self._away.items():
             is_loadable = simulation.now_s + LASTED_S < since_s + simulation.settings.tombstone_grace
             is_wanted = record is not None and member not in record.admin_commands.drained
             is_named = re.search(rf"\b{member}\b|\d+ more\b", said)
-            if is_loadable and is_wanted and seen_by & witnesses and not (member in counted and is_named):
+            if is_loadable and is_wanted and seen_by & observers and not (member in counted and is_named):
                 yield "forgotten", f"'{screen}', and does not count and name {member}"
 
     def _failed_request(self, host: str) -> Outcome | None:

@@ -145,7 +145,7 @@ class RecordedSimulation(Simulation):
             self._down[node_id] = ("kill", min(simulated.left_s, self.now_s)) if is_lost else ("leave", at_s)
 
     def _was_forced(self, node_id: NodeId, since_s: float) -> bool:
-        """Return whether a fault has touched a stop, or the node has had neither a folder nor an heir."""
+        """Return whether a fault has touched a stop, or the node has had neither a folder nor a successor."""
         faults = [item for item in self.history.faults if item.fault not in PLANNED and item.at_s <= self.now_s]
         if any(item.until_s >= since_s - AFTERMATH_S for item in faults):
             return True

@@ -213,8 +213,8 @@ class Copies:
             return
         if self.value is None:
             self._holders.update(nodes.keys() & self._owners - self.older_values(nodes).keys())
-        heirs = (self._holders | self._causes.keys()).intersection(self._owners)
-        is_handed_on = bool(heirs) and 2 * len(heirs | self._causes.keys()) > len(self._owners)
+        new_owners = (self._holders | self._causes.keys()).intersection(self._owners)
+        is_handed_on = bool(new_owners) and 2 * len(new_owners | self._causes.keys()) > len(self._owners)
         for node_id in givers:
             if is_handed_on:
                 self._holders.remove(node_id)
