@@ -171,7 +171,10 @@ CASES = {
     "streams": (op.AskStreams(), op.Streams((("n1/17", 6, 40),), ("n3",))),
     "subscribers": (op.CountSubscribers(0, b"n*", ()), op.SubscriberCounts(msgpack.packb({b"news": 2}))),
     "recall": (op.Recall(KEY, BALLOT, (VERSION,)), op.Recalled(VERSION_ZERO, b"", (VERSION,))),
-    "vouch": (op.Vouch((KEY, DatabaseKey(15, KEY)), VERSION + BALLOT, "5f0e3a1c9b7d2468"), op.Vouched(b"\1\3")),
+    "vouch": (
+        op.CheckSavedKeys((KEY, DatabaseKey(15, KEY)), VERSION + BALLOT, "5f0e3a1c9b7d2468"),
+        op.KeyStatements(b"\1\3"),
+    ),
     "write guess": (op.FastAcceptRecord(KEY, RECORD, b"", VERSION), op.Refusal(Status.OTHER_BASE)),
     "read with an ending": (op.ReadRecord(KEY), op.FoundRecord(None, True, VERSION + eviction_removal(NOW_MS))),
     "explain with an ending": (
@@ -248,8 +251,8 @@ CASES = {
         op.Refusal(Status.FENCED, (OFFER_ID,)),
     ),
     "abstention": (op.ReadVersion(b"k", VERSION), op.Refusal(Status.ABSTAINS)),
-    "fence": (op.Fence(OFFER_ID), op.Testimony(is_fenced=True)),
-    "receipt": (op.Fence(OFFER_ID), op.Testimony(RECEIPT, VERSION, bytes(range(16)))),
+    "fence": (op.Fence(OFFER_ID), op.FenceReply(is_fenced=True)),
+    "receipt": (op.Fence(OFFER_ID), op.FenceReply(RECEIPT, VERSION, bytes(range(16)))),
     "change of a long key": (
         op.AskChanges(1_700_000_000_000, 7),
         op.Changes(1_700_000_000_000, 8, LONG_LINE, False, True, bytes(range(16)), True, 3, False),
@@ -259,8 +262,8 @@ CASES = {
         op.KeyList((), SLOT + 1, b"", (), has_all_copies=True),
     ),
     "forgotten": (op.AskForgotten(NOW_MS, awaits_sync=True, outage="pause"), op.ForgottenSlots(b"\5\0")),
-    "check keys": (op.CheckKeys((KEY, DatabaseKey(15, KEY)), VERSION + BALLOT), op.Vouched(b"\1\2")),
-    "check keys since a time": (op.CheckKeys((KEY,), VERSION, NOW_MS), op.Vouched(b"\4")),
+    "check keys": (op.CheckKeys((KEY, DatabaseKey(15, KEY)), VERSION + BALLOT), op.KeyStatements(b"\1\2")),
+    "check keys since a time": (op.CheckKeys((KEY,), VERSION, NOW_MS), op.KeyStatements(b"\4")),
     "list with a group": (
         op.ListKeys(SLOT, b"", SLOT + 1, b"", 10, 16, rank=1),
         op.KeyList(((b"{t}", VERSION, False),), SLOT + 1, b"", (), groups=((b"{t}", (b"{t}a", b"b{t}")),)),

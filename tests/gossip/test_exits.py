@@ -3,7 +3,7 @@
 import pytest
 
 from tests.support.gossip.one_member import EPOCH, GossipMember, member
-from zephyr.gossip.exits import EXIT_REST_S, EXIT_TESTIMONY_S
+from zephyr.gossip.exits import EXIT_REPORT_VALID_S, EXIT_REST_S
 from zephyr.protocol.events import PeerConnected, PeerDisconnected, PeerRefused
 from zephyr.protocol.gossip import Ack, Alive, Dead, Exit, Nack, Ping, Suspect
 
@@ -116,7 +116,7 @@ def test_an_exit_report_comes_from_a_living_member_in_its_present_generation():
 def test_an_old_observation_of_an_exit_does_not_count():
     one = GossipMember("a", "b", "c")
     one.hear("b", Exit("a", EPOCH, "b"), news=True)
-    while one.now_s <= EXIT_TESTIMONY_S:
+    while one.now_s <= EXIT_REPORT_VALID_S:
         one.answer(*one.ping())
     began_s = one.now_s
     ended(one)

@@ -21,17 +21,17 @@ INCR = Operation(1, "n4", "incr", has_tag=False)
 BALLOT = ballot_at(0)
 ELEVEN = Outcome(record=pack_record(BALLOT, b"11"), version=BALLOT)
 REPLY = pack_outcome(ELEVEN, 1000)
-FENCED = operations.Testimony(is_fenced=True)
-VOTE = operations.Testimony(REPLY, BALLOT, RING_VERSION)
+FENCED = operations.FenceReply(is_fenced=True)
+VOTE = operations.FenceReply(REPLY, BALLOT, RING_VERSION)
 SAYINGS = {
     "fenced": FENCED,
-    "cannot tell": operations.Testimony(),
+    "cannot tell": operations.FenceReply(),
     "lost": LOST,
     "malformed": Refusal(OK, (7,)),
     "vote": VOTE,
-    "later vote": operations.Testimony(REPLY, ballot_at(1), RING_VERSION),
-    "no vote": operations.Testimony(REPLY, BALLOT, NO_RING),
-    "vote by another ring": operations.Testimony(REPLY, BALLOT, NEXT_RING_VERSION),
+    "later vote": operations.FenceReply(REPLY, ballot_at(1), RING_VERSION),
+    "no vote": operations.FenceReply(REPLY, BALLOT, NO_RING),
+    "vote by another ring": operations.FenceReply(REPLY, BALLOT, NEXT_RING_VERSION),
 }
 
 
@@ -103,7 +103,7 @@ def test_a_missing_or_malformed_reply_in_a_receipt_leaves_the_outcome_unknown(re
     peers = offering()
     peers.answer("n1", LOST)
     for witness in ("n2", "n3"):
-        peers.answer(witness, operations.Testimony(reply, BALLOT, RING_VERSION))
+        peers.answer(witness, operations.FenceReply(reply, BALLOT, RING_VERSION))
     assert (outcomes(peers), peers.asked) == ([("info",)], {})
 
 

@@ -17,13 +17,13 @@ from zephyr.protocol.operations import (
     OPERATIONS,
     AskForgotten,
     CheckKeys,
+    CheckSavedKeys,
     CompareTree,
     Fetch,
+    KeyStatements,
     RangePage,
     ReadRecord,
     Refusal,
-    Vouch,
-    Vouched,
     call_of,
     decode_answer,
 )
@@ -119,7 +119,7 @@ def test_the_statements_keep_the_numbers_that_release_0_10_reads():
     cluster.write(None, "n1", key=b"{slot}deleted")
     keys = (KEY, OTHER_KEY, b"{slot}deleted")
     assert list(cluster.call("n1", CheckKeys(keys, record_version(old) * 3)).statements) == [2, 1, 3]
-    assert list(cluster.call("n1", Vouch(keys, record_version(old) * 3, "")).statements) == [0, 2, 3]
+    assert list(cluster.call("n1", CheckSavedKeys(keys, record_version(old) * 3, "")).statements) == [0, 2, 3]
     cluster.restart("n1")
     assert list(cluster.call("n1", CheckKeys(keys[:1], record_version(old))).statements) == [5]
     assert (replies.UNSURE, replies.UNVERIFIED, replies.IN_FILE, replies.STAYED_WITHOUT) == (0, 4, 1, 4)
@@ -140,7 +140,7 @@ def test_a_caller_with_an_older_ring_learns_of_the_newer_one():
     older = cluster.record
     cluster.use(older.amend("n0", "flushed", older.admin_commands))
     cluster.record = older
-    for request in CheckKeys((), b""), Vouch((), b"", ""), AskForgotten(0, False, "pause"):
+    for request in CheckKeys((), b""), CheckSavedKeys((), b"", ""), AskForgotten(0, False, "pause"):
         assert cluster.call("n0", request).status == Status.OTHER_RING
 
 
@@ -228,7 +228,7 @@ class Member:
         for _ in range(2):
             for call in self.stale.poll(statements, self.now, has_time=True):
                 question, said = OPERATIONS[call.operation].request.decode(call.arguments), statements[call.node_id]
-                reply = Vouched(bytes([said[key] if isinstance(said, dict) else said for key in question.keys]))
+                reply = KeyStatements(bytes([said[key] if isinstance(said, dict) else said for key in question.keys]))
                 self.transfers.calls.on_answered(PeerAnswered(call.call_id, Status.OK, reply.encode()), self.now)
                 questions.append(question)
         return questions
@@ -238,7 +238,7 @@ class Member:
         return decode_answer(*answer, OPERATIONS[OPERATION_OF[type(request)]].reply)
 
     def vouch(self, stop, key=KEY, second=100):
-        return self.call(Vouch((key,), version(second), stop)).statements[0]
+        return self.call(CheckSavedKeys((key,), version(second), stop)).statements[0]
 
     def check(self, key, since_unix_ms=0):
         return self.call(CheckKeys((key,), version(100), since_unix_ms)).statements[0]
@@ -426,7 +426,7 @@ def test_values_from_a_file_are_checked_as_such_also_after_a_pause_but_only_once
     for statement in IN_SYNC, KNOWN:
         member.pause()
         questions += member.answer(n1=statement)
-    assert [type(question) for question in questions] == [Vouch, CheckKeys]
+    assert [type(question) for question in questions] == [CheckSavedKeys, CheckKeys]
 
 
 @pytest.mark.parametrize("reason", ["no place", "a newer record"])

@@ -167,7 +167,7 @@ class _Narrator:
         return any(report["at_unix_ms"] >= since for report in views["data_loss"]["reports"])
 
     def _requests(self, *, begins_sentence: bool = True) -> str:
-        """Only a process that answers, and has run since before the incident, can vouch for its requests."""
+        """Only a process that answers, and has run since before the incident, can report on its requests."""
         survey, age_s = self._survey, self._age_s
         some, the = ("Some", "The") if begins_sentence else ("some", "the")
         errors = {
@@ -178,16 +178,16 @@ class _Narrator:
             if min(ages_s) < SAME_MOMENT_S:
                 return f"{some} requests are failing"
             return f"{some} requests failed, the last {_duration(min(ages_s))} ago"
-        vouching = {
+        reporting = {
             node for node, info in survey.infos.items() if node not in self._members and info["uptime_s"] >= age_s
         }
-        if not vouching:
+        if not reporting:
             return ""
-        others = (survey.rows[member] for member in survey.rows.keys() - vouching - set(self._members))
-        who = survey.names(vouching)
-        if len(vouching) > 1 and all(self._is_down(row) and (row["gossip"]["since_s"] or 0) > age_s for row in others):
+        others = (survey.rows[member] for member in survey.rows.keys() - reporting - set(self._members))
+        who = survey.names(reporting)
+        if len(reporting) > 1 and all(self._is_down(row) and (row["gossip"]["since_s"] or 0) > age_s for row in others):
             who = f"{the} other nodes" if self._members else f"{the} nodes"
-        return f"{who} refused no {'valid ' if any(errors[node] for node in vouching) else ''}request"
+        return f"{who} refused no {'valid ' if any(errors[node] for node in reporting) else ''}request"
 
     def _healing(self) -> str:
         """A ring can settle without some data, or with too few nodes or too little memory for all copies."""

@@ -40,7 +40,7 @@ GENERATION_SETTLED_S = 1.0
 process closes its old connections before other members hear of its new generation."""
 EXIT_OBSERVERS_MAX = 8
 """Limit of reporters counted for one exit. Two are enough."""
-EXIT_TESTIMONY_S = 10.0
+EXIT_REPORT_VALID_S = 10.0
 """Time for which the exit reports of other members count. An older report was about another fault, which the member
 survived."""
 EXIT_PING_REMEMBERED_S = 5.0
@@ -164,7 +164,7 @@ class ExitDetector:
         return any(not other.has_exited_from_here and not other.has_exited for other in others)
 
     def _drop_old_reports(self, record: MemberEntry, now: Instant) -> None:
-        if now.monotonic_s > record.exit_reported_s + EXIT_TESTIMONY_S:
+        if now.monotonic_s > record.exit_reported_s + EXIT_REPORT_VALID_S:
             me = self._own.member.id
             record.exit_observers = tuple(observer for observer in record.exit_observers if observer == me)
 
@@ -175,7 +175,7 @@ class ExitDetector:
         if record is None or observer is None or record.member.epoch != message.epoch:
             return
         # Copies of a report that an ack has disproved would otherwise go round for ever.
-        is_repeated = record.closed_epoch == message.epoch and now.monotonic_s < record.closed_s + EXIT_TESTIMONY_S
+        is_repeated = record.closed_epoch == message.epoch and now.monotonic_s < record.closed_s + EXIT_REPORT_VALID_S
         if message.has_closed and self._try_note_close(record, now) and not is_repeated:
             self._pass_on(message, now)
         if record.live_index < 0:

@@ -131,7 +131,7 @@ class MemberRemovals:
         return willing, still if may_remove else [], []
 
     def _has_ended(self, node_id: NodeId) -> bool:
-        """Return whether a leaving member has certainly stopped serving. An operator's eviction vouches for that."""
+        """Return whether a leaving member has certainly stopped serving. An operator's eviction confirms that."""
         if node_id == self._settings.id:
             return self._swim.is_leaving
         record = self._swim.status(node_id)

@@ -34,7 +34,7 @@ class Tenure:
         self._earlier: list[_Period] = []
 
     def begin(self, unix_ms: int) -> None:
-        """Vouch for nothing earlier."""
+        """Start a new period, and forget the earlier ones."""
         self.began = version_after(unix_ms + CLOCK_DRIFT_MAX_MS)
         self._earlier = []
 

@@ -1,6 +1,6 @@
 """Answers the questions by which a node checks its older values at cluster version 10.
 
-Nodes of release 0.10 ask all three. This release asks `Vouch` and `CheckKeys` (`zephyr.version_10.stale_values`).
+Nodes of release 0.10 ask all three. This release asks `CheckSavedKeys` and `CheckKeys` (`zephyr.version_10.stale_values`).
 
     Vouch           after a start with a state file: do you have these keys, in your store or in your own file?
     AskForgotten    after a pause or a removal: in which slots may you have forgotten a deletion since?
@@ -14,7 +14,7 @@ from zephyr.config import SLOTS
 from zephyr.protocol.calls import Services
 from zephyr.protocol.loss_report import ALL_SLOTS, as_bits, pack_reports, slot_set
 from zephyr.protocol.model import NO_RING, Instant, RingVersion
-from zephyr.protocol.operations import AskForgotten, CheckKeys, ForgottenSlots, Refusal, Vouch, Vouched
+from zephyr.protocol.operations import AskForgotten, CheckKeys, CheckSavedKeys, ForgottenSlots, KeyStatements, Refusal
 from zephyr.protocol.peer import Status
 from zephyr.replication.repair.rebalancing import Rebalancing
 from zephyr.replication.repair.survey import asked_values
@@ -23,7 +23,7 @@ from zephyr.ring.slots import key_slot
 from zephyr.store.record import VERSION_BYTES, record_is_tombstone, version_unix_ms
 from zephyr.version_10.unchecked import UncheckedValues
 
-# The statements in reply to `Vouch`.
+# The statements in reply to `CheckSavedKeys`.
 NOTHING: Final = 0
 IN_FILE: Final = 1
 """The owner has a value of the key from a file of the same stop."""
@@ -72,7 +72,9 @@ class Replies:
 
     def offer(self, services: Services) -> None:
         """Register the three operations."""
-        services.add(Vouch, lambda request, version, now: self._refusal(version) or self._vouch(request, now))
+        services.add(
+            CheckSavedKeys, lambda request, version, now: self._refusal(version) or self._check_saved(request, now)
+        )
         services.add(CheckKeys, lambda request, version, now: self._refusal(version) or self._check(request, now))
         services.add(AskForgotten, lambda request, version, _now: self._refusal(version) or self._forgotten(request))
 
@@ -84,7 +86,7 @@ class Replies:
             return Refusal(Status.OVERLOADED, ("has yet to learn the ring, or to load its state file",))
         return None
 
-    def _vouch(self, request: Vouch, now: Instant) -> Vouched:
+    def _check_saved(self, request: CheckSavedKeys, now: Instant) -> KeyStatements:
         store, rebalancing, unix_ms = self._store, self._rebalancing, self._clock.now_unix_ms(now.unix_ms)
         has_file = bool(request.stop) and self._past.has_voting_file
         statements = bytearray()
@@ -100,9 +102,9 @@ class Replies:
                 statements.append(NOTHING if store.watermarks.confirms(slot, version) else STAYED_WITHOUT)
             else:
                 statements.append(NOTHING)
-        return Vouched(bytes(statements))
+        return KeyStatements(bytes(statements))
 
-    def _check(self, request: CheckKeys, now: Instant) -> Vouched:
+    def _check(self, request: CheckKeys, now: Instant) -> KeyStatements:
         store, unix_ms = self._store, self._clock.now_unix_ms(now.unix_ms)
         was_away = 0 < request.since_unix_ms < self._past.returned_unix_ms
         statements = bytearray()
@@ -122,7 +124,7 @@ class Replies:
                 statements.append(ABSENT)
             else:
                 statements.append(EMPTIED if self._rebalancing.audit.is_restoring(slot) else UNSURE)
-        return Vouched(bytes(statements))
+        return KeyStatements(bytes(statements))
 
     def _forgotten(self, request: AskForgotten) -> ForgottenSlots | Refusal:
         store, audit, since_ms = self._store, self._rebalancing.audit, request.since_unix_ms

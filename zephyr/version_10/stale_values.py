@@ -24,7 +24,7 @@ from zephyr.config import SLOTS
 from zephyr.protocol.events import Effect
 from zephyr.protocol.keys import Key
 from zephyr.protocol.model import Instant, NodeId, Version
-from zephyr.protocol.operations import CheckKeys, Fields, Message, RangePage, Refusal, Vouch, Vouched
+from zephyr.protocol.operations import CheckKeys, CheckSavedKeys, Fields, KeyStatements, Message, RangePage, Refusal
 from zephyr.protocol.pages import SlotPart, pack_page, unpack_page
 from zephyr.protocol.peer import Status
 from zephyr.replication.loss.grades import PARTIAL, THINNED
@@ -218,11 +218,11 @@ class StaleValues:
         keys, versions = keys_and_versions(values)
         if self._files_needed is None:
             return CheckKeys(keys, versions, max(0, self._since_unix_ms))
-        return Vouch(keys, versions, self._stop)
+        return CheckSavedKeys(keys, versions, self._stop)
 
     def read(self, _node_id: NodeId, payload: Fields) -> bytes:
         """Return an owner's statements."""
-        return Vouched.decode(payload).statements
+        return KeyStatements.decode(payload).statements
 
     def decide(self, values: list[UnverifiedValue], now: Instant) -> None:
         """Drop the values that are stale, and note those that must wait."""

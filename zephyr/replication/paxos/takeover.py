@@ -4,7 +4,7 @@
     have all fenced it                                 has had no effect   ends as `withdrawn`: it is offered again
     are a write quorum of votes for one ballot         was applied         ends as `chosen`, with the reply
     have any other receipt                             may be applied      is `confirming` the highest ballot
-    have none, and one is silent or has forgotten      may be applied      waits, or ends as `no-testimony`
+    have none, and one is silent or has forgotten      may be applied      waits, or ends as `no-fence_reply`
 
 A *confirmation* is an update that names a ballot. It succeeds if Paxos has chosen a descendant of that record.
 Until the takeover has ended, and after an undecided one, the proposer's own reply still counts.
@@ -15,7 +15,7 @@ from collections.abc import Callable
 from typing import Any
 
 from zephyr.protocol.model import NO_RING, Instant, NodeId, Outcome, ReadRequest, UpdateRequest
-from zephyr.protocol.operations import Fence, Message, Refusal, Testimony, UpdateOutcome, call_of
+from zephyr.protocol.operations import Fence, FenceReply, Message, Refusal, UpdateOutcome, call_of
 from zephyr.replication.jobs import QuorumJob
 from zephyr.replication.paxos.offers import ID_BYTES
 from zephyr.replication.paxos.queue import QueuedUpdate
@@ -38,8 +38,8 @@ class Takeover(QuorumJob[ReadRequest]):
         """What the proposer would have replied, once that is certain."""
         self._update = update
         self._witness = witness
-        self._testimonies: dict[NodeId, Testimony] = {}
-        self._latest: Testimony | None = None
+        self._fence_replies: dict[NodeId, FenceReply] = {}
+        self._latest: FenceReply | None = None
         """The receipt with the highest ballot."""
 
     def start(self, now: Instant) -> None:
@@ -55,8 +55,8 @@ class Takeover(QuorumJob[ReadRequest]):
 
     def take(self, node_id: NodeId, reply: Message | Refusal, _now: Instant) -> None:
         """Keep what a witness says."""
-        if isinstance(reply, Testimony):
-            self._testimonies[node_id] = reply
+        if isinstance(reply, FenceReply):
+            self._fence_replies[node_id] = reply
             if reply.ballot > (b"" if self._latest is None else self._latest.ballot):
                 self._latest = reply
 
@@ -72,7 +72,7 @@ class Takeover(QuorumJob[ReadRequest]):
         """Decide as the table says, or wait for more witnesses."""
         latest, silence = self._latest, self.context.silence
         if latest is None:
-            fenced = [testimony for testimony in self._testimonies.values() if testimony.is_fenced]
+            fenced = [fence_reply for fence_reply in self._fence_replies.values() if fence_reply.is_fenced]
             if not self.waiting:
                 self._finish("withdrawn" if len(fenced) == len(self._update.witnesses) else "no-testimony", now)
         elif not latest.reply:
@@ -84,11 +84,11 @@ class Takeover(QuorumJob[ReadRequest]):
         else:
             silence.watch(self.waiting, now.monotonic_s, now)
 
-    def _voters(self, latest: Testimony) -> list[NodeId]:
+    def _voters(self, latest: FenceReply) -> list[NodeId]:
         return [
             witness
-            for witness, testimony in self._testimonies.items()
-            if testimony.ballot == latest.ballot and testimony.voted_by == self.placement.version
+            for witness, fence_reply in self._fence_replies.items()
+            if fence_reply.ballot == latest.ballot and fence_reply.voted_by == self.placement.version
         ]
 
     def _is_quorum(self, voters: list[NodeId]) -> bool:
@@ -96,7 +96,7 @@ class Takeover(QuorumJob[ReadRequest]):
         has_second = not placement.second or placement.count_second(voters) >= placement.second_need(quorum)
         return has_second and placement.count(voters) >= placement.write_need(quorum)
 
-    def _confirm(self, latest: Testimony, now: Instant) -> None:
+    def _confirm(self, latest: FenceReply, now: Instant) -> None:
         self._move_to("confirming")
         self.stop_waiting()
         self.state = "idle"

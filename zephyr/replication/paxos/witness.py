@@ -13,7 +13,7 @@ from typing import Final
 
 from zephyr.protocol.calls import Services
 from zephyr.protocol.model import NO_RING, Instant, RingVersion, Version
-from zephyr.protocol.operations import AcceptDifference, AcceptOffers, Fence, Refusal, Testimony, Written, bad_request
+from zephyr.protocol.operations import AcceptDifference, AcceptOffers, Fence, FenceReply, Refusal, Written, bad_request
 from zephyr.protocol.peer import Status
 from zephyr.replication.jobs import JobContext
 from zephyr.replication.paxos.difference import patched
@@ -84,17 +84,17 @@ class Witness:
             self._keep(receipts, ballot + NO_RING, now)
         return fenced
 
-    def serve_fence(self, request: Fence, _version: RingVersion, now: Instant) -> Testimony:
+    def serve_fence(self, request: Fence, _version: RingVersion, now: Instant) -> FenceReply:
         """Return the receipt of an offer, or fence it. Any ring's members remember what they have seen."""
         offer_id = request.offer_id
         entry = self.table.get(offer_id)
         if entry is None:
             if self.table.may_be_forgotten(offer_id) or self._predates_start(offer_id, now):
-                return Testimony(is_fenced=False)
+                return FenceReply(is_fenced=False)
             self.table.fence(offer_id, now)
         if entry is None or entry == FENCED:
-            return Testimony(is_fenced=True)
-        return Testimony(entry[_RING_END:], entry[:VERSION_BYTES], entry[VERSION_BYTES:_RING_END])
+            return FenceReply(is_fenced=True)
+        return FenceReply(entry[_RING_END:], entry[:VERSION_BYTES], entry[VERSION_BYTES:_RING_END])
 
     def _fenced_ids(self, receipts: list[bytes], now: Instant) -> bytes:
         fenced = b""

@@ -3,7 +3,7 @@
 The node asks the owners before it in each slot's order (`zephyr.replication.repair.retention.holders`) for the versions
 in each slot that it has entries of. That is the first half of a transfer, so no value travels.
 
-A member that is dead or does not answer is left out. The copies that only it could vouch for then count as last ones.
+A member that is dead or does not answer is left out. The copies that only it could confirm then count as last ones.
 """
 
 from collections.abc import Container
