@@ -29,7 +29,15 @@ from zephyr.protocol.slot_states import IN_SYNC, RESUMED, UNTRUSTED, SlotState, 
 from zephyr.redis.draft import Draft
 from zephyr.redis.dumps import LEND, RESTORE_TYPED, dump, lend
 from zephyr.redis.replies import NULL_ARRAY, Error, pack_reply
-from zephyr.replication.loss.grades import COMPLETE, EMPTY, PARTIAL, SAVED, THINNED, THINNING, proof_of
+from zephyr.replication.loss.completeness import (
+    COMPLETE,
+    EMPTY,
+    LACKS_VALUES,
+    PARTIAL,
+    SAVED,
+    WAS_COMPLETE,
+    pack_completeness,
+)
 from zephyr.replication.paxos.difference import difference_of
 from zephyr.replication.paxos.dispatch import TAKES_LONG
 from zephyr.replication.repair.value_check import NEWER_VERSION, NO_VALUE, OLDER_VALUE, SAME_VALUE
@@ -235,8 +243,10 @@ CASES = {
         op.UpdateOutcome("", "", None, b"", False, 2, 3, (), pack_reply([None]), reads=1, seen=VERSION + b"\x01"),
     ),
     "ranges with grades": (
-        op.PullRanges(SLOT.to_bytes(8) + bytes(12), b"", has_room=True, lists_all=False, wants_grades=True),
-        op.RangePage(b"", 6, bytes(16), b"", False, bytes([EMPTY, PARTIAL, SAVED, THINNED, THINNING, COMPLETE]), LOSS),
+        op.PullRanges(SLOT.to_bytes(8) + bytes(12), b"", has_room=True, lists_all=False, wants_completeness=True),
+        op.RangePage(
+            b"", 6, bytes(16), b"", False, bytes([EMPTY, PARTIAL, SAVED, LACKS_VALUES, WAS_COMPLETE, COMPLETE]), LOSS
+        ),
     ),
     "loss reports": (op.LossReports(LOSS), op.LossReports(b"")),
     "offer of a confirmation": (
@@ -274,8 +284,10 @@ CASES = {
     ),
     "forgotten with reports": (op.AskForgotten(5, True, "pause"), op.ForgottenSlots(b"", LOSS)),
     "ranges with spreads": (
-        op.PullRanges(SLOT.to_bytes(8) + bytes(12), b"", has_room=True, lists_all=False, wants_grades=True),
-        op.RangePage(b"", 2, bytes(16), b"", False, bytes([proof_of(COMPLETE, 3), proof_of(SAVED, 7)]), LOSS),
+        op.PullRanges(SLOT.to_bytes(8) + bytes(12), b"", has_room=True, lists_all=False, wants_completeness=True),
+        op.RangePage(
+            b"", 2, bytes(16), b"", False, bytes([pack_completeness(COMPLETE, 3), pack_completeness(SAVED, 7)]), LOSS
+        ),
     ),
     "sample with TTLs": (op.SampleKeys(0, b"", 0, ("n1",), 256), op.Sampled(7, 2, (PrefixSum(b"ey:", 5, 900, 300),))),
     "null array": (

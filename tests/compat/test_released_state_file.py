@@ -11,7 +11,7 @@ from zephyr.chaos.sim.network import EPOCH_UNIX_MS
 from zephyr.chaos.sim.simulator import Simulation
 from zephyr.protocol.keys import record_key
 from zephyr.redis.requests import replies_for, request_for
-from zephyr.replication.loss.grades import COMPLETE, proof_of
+from zephyr.replication.loss.completeness import COMPLETE, pack_completeness
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import record_content_type
 from zephyr.store.removals import DELETED, EXPIRED, removal_cause, tombstone_removal
@@ -153,4 +153,4 @@ def test_a_group_keeps_its_keys_and_their_ttls(restored):
 def test_the_proofs_say_that_the_only_copy_is_complete(release):
     reader = StateReader(lambda *_: True, lambda *_: None)
     reader.feed(Path(__file__).with_name(f"{release}.state").read_bytes())
-    assert reader.finish().departure.proofs == bytes([proof_of(COMPLETE, 1)])
+    assert reader.finish().departure.completeness == bytes([pack_completeness(COMPLETE, 1)])

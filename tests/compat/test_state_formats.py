@@ -10,7 +10,7 @@ from zephyr.protocol.events import Departure
 from zephyr.protocol.keys import DatabaseKey
 from zephyr.protocol.pages import SlotPart, unpack_page
 from zephyr.protocol.slot_states import IN_SYNC, SlotState, pack_states, unpack_states
-from zephyr.replication.loss.grades import COMPLETE, proof_of
+from zephyr.replication.loss.completeness import COMPLETE, pack_completeness
 from zephyr.resources.ledger import MemoryLedger
 from zephyr.resources.scheduler import Scheduler
 from zephyr.ring.slots import key_slot
@@ -69,7 +69,7 @@ def test_this_release_adds_only_a_block_that_earlier_ones_skip():
 def test_the_header_of_cluster_version_10_adds_two_fields():
     reader = StateReader(lambda *_: True, lambda *_: None)
     reader.feed(bytes.fromhex(GOLDEN.with_name("state_header_version_10.hex").read_text()))
-    header = replace(DEPARTURE, proofs=bytes([proof_of(COMPLETE, 3)]), gone=("n3",))
+    header = replace(DEPARTURE, completeness=bytes([pack_completeness(COMPLETE, 3)]), gone=("n3",))
     assert (reader.finish().departure, reader.finish().problem) == (header, "")
     assert decode(encode(header)) == {**decode(encode(DEPARTURE)), "proofs": b"\x1d", "gone": ["n3"]}
 

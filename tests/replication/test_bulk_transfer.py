@@ -255,7 +255,7 @@ def test_a_malformed_request_is_refused(ranges):
 def first_page(receiver: StoreNode, source: StoreNode, ranges) -> tuple[PullRanges, RangePage]:
     transfer = Transfer(receiver.transfers, lambda _slot: True, is_needed=True)
     transfer.slots = dict.fromkeys(ranges)
-    request = transfer.request(b"", wants_grades=True)
+    request = transfer.request(b"", wants_completeness=True)
     return request, serve_ranges(source.store, request, b"", lambda _slot: True)
 
 

@@ -5,7 +5,7 @@ import pytest
 from tests.support.replication.replicas import StoreNode, at, ring
 from zephyr.protocol.events import PeerAnswered
 from zephyr.protocol.model import CLUSTER_VERSION_MAX
-from zephyr.replication.loss.grades import COMPLETE
+from zephyr.replication.loss.completeness import COMPLETE
 from zephyr.replication.repair.sources import CLOCK_WAIT_S
 from zephyr.ring.record import Place, ReplicationConfig, first_record
 from zephyr.ring.slots import key_slot
@@ -45,7 +45,7 @@ class Restart:
         audit = self.new.rebalancing.audit
         while audit.has_work:
             audit.poll(set(), at(self.second))
-        assert audit.copies.grade(SLOT) == COMPLETE
+        assert audit.copies.level(SLOT) == COMPLETE
         return [report.affected for report in audit.log.reports]
 
 

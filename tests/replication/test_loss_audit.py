@@ -4,7 +4,7 @@ import pytest
 
 from tests.support.replication.audits import SLOT, Owner, first, full_stop, places, settled
 from tests.support.replication.replicas import at
-from zephyr.replication.loss.grades import COMPLETE, PARTIAL, THINNED, THINNING, proof_of
+from zephyr.replication.loss.completeness import COMPLETE, LACKS_VALUES, PARTIAL, WAS_COMPLETE, pack_completeness
 
 FIRST = first("n1", "n2", "n3")
 
@@ -14,15 +14,15 @@ def without(node_id):
 
 
 def findings_after_a_full_stop(owner):
-    """Stop n1 and n2, and start them again with thinned files that have the same proofs."""
-    stop, proofs = full_stop(owner.record), owner.copies.for_file([SLOT])
+    """Stop n1 and n2, and start them again with thinned files that have the same completeness bytes."""
+    stop, completeness_bytes = full_stop(owner.record), owner.copies.for_file([SLOT])
     owner.follow(stop)
     assert owner.findings == []
     restarted = Owner(stop, is_complete=False)
-    restarted.load(proofs)
-    restarted.copies.thin_file(SLOT)
+    restarted.load(completeness_bytes)
+    restarted.copies.lower_file_level(SLOT)
     restarted.audit.former_holders.recall(owner.audit.former_holders.gone)
-    return restarted.judge(n2=restarted.copies.proof(SLOT))
+    return restarted.judge(n2=restarted.copies.completeness_byte(SLOT))
 
 
 @pytest.mark.parametrize(
@@ -30,19 +30,19 @@ def findings_after_a_full_stop(owner):
     [
         (without("n3"), COMPLETE),
         (without("n1"), PARTIAL),
-        (settled(without("n1").next("n2", "joined", put=places("n1"))), THINNED),
+        (settled(without("n1").next("n2", "joined", put=places("n1"))), LACKS_VALUES),
     ],
     ids=["another is removed", "removed", "removed and added unseen"],
 )
-def test_the_copies_of_a_removed_node_are_no_longer_complete(record, grade):
+def test_the_copies_of_a_removed_node_are_no_longer_complete(record, level):
     owner = Owner(FIRST)
     owner.follow(record)
-    assert owner.copies.grade(SLOT) == grade
+    assert owner.copies.level(SLOT) == level
 
 
 @pytest.mark.parametrize(
     ("sent", "spread"),
-    [({"n3": proof_of(COMPLETE, 3)}, 2), ({"n3": proof_of(THINNING, 3)}, 3), ({}, 3)],
+    [({"n3": pack_completeness(COMPLETE, 3)}, 2), ({"n3": pack_completeness(WAS_COMPLETE, 3)}, 3), ({}, 3)],
     ids=["a complete copy", "a thinning copy", "none"],
 )
 def test_a_hand_over_without_an_owner_lacks_writes_only_if_the_other_copies_may(sent, spread):
@@ -50,7 +50,7 @@ def test_a_hand_over_without_an_owner_lacks_writes_only_if_the_other_copies_may(
     owner.follow(FIRST.next("n2", "drained", remove=["n3"]))
     owner.judge(**sent)
     owner.follow(settled(owner.record))
-    assert (owner.copies.proof(SLOT), owner.findings) == (proof_of(COMPLETE, spread), [])
+    assert (owner.copies.completeness_byte(SLOT), owner.findings) == (pack_completeness(COMPLETE, spread), [])
 
 
 @pytest.mark.parametrize(
@@ -62,7 +62,7 @@ def test_a_full_stop_that_cuts_a_hand_over_short_has_the_dead_owner_reported_aft
     owner.follow(FIRST.next("n2", "removed", lost=["n3"]))
     owner.audit.begin([SLOT], is_hand_over=True)
     if stage == "judged":
-        owner.audit.take_grades("n2", owner.record.version, {SLOT: proof_of(COMPLETE, 3)}, at(1))
+        owner.audit.take_completeness("n2", owner.record.version, {SLOT: pack_completeness(COMPLETE, 3)}, at(1))
     if stage != "open":
         owner.audit.end({SLOT})
     if stage.startswith("judged"):

@@ -8,8 +8,16 @@ from zephyr.config import MEMBERS_MAX, SLOTS
 from zephyr.protocol.loss_report import LossReport, slot_set
 from zephyr.protocol.model import CLUSTER_VERSION_MAX, CLUSTER_VERSION_MIN
 from zephyr.replication.loss.audit import SLICE_SLOTS
+from zephyr.replication.loss.completeness import (
+    COMPLETE,
+    EMPTY,
+    LACKS_VALUES,
+    PARTIAL,
+    SAVED,
+    WAS_COMPLETE,
+    pack_completeness,
+)
 from zephyr.replication.loss.former_holders import FormerHolders
-from zephyr.replication.loss.grades import COMPLETE, EMPTY, PARTIAL, SAVED, THINNED, THINNING, proof_of
 from zephyr.ring.slots import key_slot
 
 THREE = first("n1", "n2", "n3")
@@ -32,19 +40,19 @@ def takeover(record, *ids):
 
 
 @pytest.mark.parametrize(("founder", "grade"), [(EPOCH - 1, EMPTY), (int(str(EPOCH)), COMPLETE), (EPOCH + 1, EMPTY)])
-def test_only_the_process_that_has_founded_a_cluster_starts_complete(founder, grade):
+def test_only_the_process_that_has_founded_a_cluster_starts_complete(founder, level):
     owner = Owner(first("n1", "n2", founder=founder), is_complete=False)
-    assert owner.copies.proof(SLOT) == proof_of(grade, 2)
+    assert owner.copies.completeness_byte(SLOT) == pack_completeness(level, 2)
     owner.copies.forget([SLOT])
     owner.follow(owner.record.next("n2", "joined", put=places("n3")))
-    assert owner.copies.grade(SLOT) == EMPTY
+    assert owner.copies.level(SLOT) == EMPTY
 
 
 @pytest.mark.parametrize(("before", "after", "grade"), [(1, 2, EMPTY), (2, 1, EMPTY), (1, 1, COMPLETE)])
-def test_the_copies_of_another_cluster_count_for_nothing(before, after, grade):
+def test_the_copies_of_another_cluster_count_for_nothing(before, after, level):
     owner = Owner(first("n1", "n2", created_unix_ms=before))
     owner.follow(first("n1", "n2", created_unix_ms=after))
-    assert owner.copies.grade(SLOT) == grade
+    assert owner.copies.level(SLOT) == level
 
 
 @pytest.mark.parametrize("is_seen", [False, True])
@@ -52,22 +60,22 @@ def test_a_node_that_was_removed_and_added_between_two_records_has_missed_writes
     owner = Owner(UPGRADED)
     removed = owner.record.next("n2", "removed", lost=["n1"])
     owner.follow(*[removed] * is_seen, removed.next("n2", "joined", put=places("n1")))
-    assert owner.copies.grade(SLOT) == THINNED
+    assert owner.copies.level(SLOT) == LACKS_VALUES
 
 
 @pytest.mark.parametrize("record", [THREE, UPGRADED], ids=["first", "second"])
 def test_a_node_that_gets_a_new_place_in_the_very_next_record_has_missed_nothing(record):
     owner = Owner(record)
     owner.follow(takeover(owner.record, "n1"))
-    assert owner.copies.proof(SLOT) == proof_of(COMPLETE, 3)
+    assert owner.copies.completeness_byte(SLOT) == pack_completeness(COMPLETE, 3)
 
 
 def test_a_draining_node_keeps_its_grades_until_it_has_handed_its_slots_over():
     owner, drained = Owner(THREE), THREE.next("n2", "drained", remove=["n1"])
     owner.follow(drained, drained.advance("n2"))
-    assert owner.copies.proof(SLOT) == proof_of(COMPLETE, 3)
+    assert owner.copies.completeness_byte(SLOT) == pack_completeness(COMPLETE, 3)
     owner.follow(settled(drained))
-    assert owner.copies.grade(SLOT) == EMPTY
+    assert owner.copies.level(SLOT) == EMPTY
 
 
 def test_a_slot_that_has_gone_to_a_new_member_is_empty_and_needs_no_result():
@@ -75,9 +83,9 @@ def test_a_slot_that_has_gone_to_a_new_member_is_empty_and_needs_no_result():
     owner, joined = Owner(THREE, slot=slot), THREE.next("n2", "joined", put=places("n4"))
     owner.fetch()
     owner.follow(joined)
-    assert (owner.copies.grade(slot), owner.audit.unjudged) == (COMPLETE, {slot})
+    assert (owner.copies.level(slot), owner.audit.unjudged) == (COMPLETE, {slot})
     owner.follow(settled(joined))
-    assert (owner.copies.grade(slot), owner.audit.unjudged) == (EMPTY, set())
+    assert (owner.copies.level(slot), owner.audit.unjudged) == (EMPTY, set())
 
 
 def test_a_joiner_takes_its_spread_from_the_new_ring_alone():
@@ -122,7 +130,9 @@ def test_a_slot_has_its_result_only_after_its_last_source_and_its_last_body():
     states = []
     for step in steps:
         step()
-        states.append((audit.wants_grades, audit.has_work, audit.unjudged, audit.is_idle, bool(audit.log.reports)))
+        states.append(
+            (audit.wants_completeness, audit.has_work, audit.unjudged, audit.is_idle, bool(audit.log.reports))
+        )
     is_open, due = (True, False, {SLOT}, False, False), (False, True, {SLOT}, False, False)
     deferred, complete = (False, False, {SLOT}, False, False), (False, False, set(), True, True)
     assert states == [is_open, due, deferred, due, complete, complete]
@@ -143,7 +153,7 @@ def test_each_slice_judges_a_bounded_number_of_slots():
 def test_a_slot_that_is_opened_again_forgets_what_its_sources_have_said(unfinished):
     owner, other = Owner(first("n1", "n2"), is_complete=False), SLOT + 1
     owner.audit.begin([other], is_hand_over=False)
-    owner.audit.take_grades("n2", owner.record.version, {other: COMPLETE}, at(1))
+    owner.audit.take_completeness("n2", owner.record.version, {other: COMPLETE}, at(1))
     owner.fetch(n2=COMPLETE)
     if unfinished:
         owner.audit.poll(set(unfinished), at(1))
@@ -158,16 +168,16 @@ def test_a_slot_that_is_opened_again_forgets_what_its_sources_have_said(unfinish
 def test_what_a_source_says_of_a_slot_that_is_not_open_is_ignored():
     owner = Owner(first("n1", "n2"), is_complete=False)
     owner.fetch()
-    owner.audit.take_grades("n2", owner.record.version, {SLOT: COMPLETE}, at(1))
+    owner.audit.take_completeness("n2", owner.record.version, {SLOT: COMPLETE}, at(1))
     owner.audit.poll(set(), at(1))
     assert owner.findings == [(("n1", "n2"), "lost")]
 
 
 @pytest.mark.parametrize(("sent", "grade"), [(EMPTY, EMPTY), (SAVED, EMPTY), (PARTIAL, PARTIAL), (COMPLETE, PARTIAL)])
-def test_neither_an_empty_source_nor_an_unconfirmed_file_brings_data(sent, grade):
+def test_neither_an_empty_source_nor_an_unconfirmed_file_brings_data(sent, level):
     owner = Owner(THREE, is_complete=False)
-    owner.fetch(n2=proof_of(sent, 3))
-    assert owner.copies.grade(SLOT) == grade
+    owner.fetch(n2=pack_completeness(sent, 3))
+    assert owner.copies.level(SLOT) == level
 
 
 @pytest.mark.parametrize("change", [{"put": places("n4")}, {"lost": ["n2"]}], ids=["this node learns", "it is removed"])
@@ -175,7 +185,7 @@ def test_no_slot_is_judged_while_a_source_has_a_newer_ring(change):
     owner = Owner(THREE, is_complete=False)
     newer = THREE.next("n3", "changed", **change)
     owner.fetch()
-    owner.audit.take_grades("n2", (settled(newer) if "lost" in change else newer).version, {}, at(1))
+    owner.audit.take_completeness("n2", (settled(newer) if "lost" in change else newer).version, {}, at(1))
     assert not owner.audit.has_work
     owner.follow(newer)
     assert owner.audit.has_work
@@ -184,7 +194,7 @@ def test_no_slot_is_judged_while_a_source_has_a_newer_ring(change):
 def test_a_slot_that_leaves_this_node_is_left_to_its_new_owners_unless_it_stays_after_all():
     owner = Owner(UNFINISHED, is_complete=False)
     owner.follow(UNFINISHED.next("n2", "drained", remove=["n1"]))
-    assert (owner.judge(), owner.audit.is_idle, owner.copies.grade(SLOT)) == ([], False, EMPTY)
+    assert (owner.judge(), owner.audit.is_idle, owner.copies.level(SLOT)) == ([], False, EMPTY)
     owner.follow(owner.record.upgrade("n2", CLUSTER_VERSION_MAX))
     assert not owner.audit.has_work, "the rings are the same"
     owner.follow(full_stop(owner.record))
@@ -205,7 +215,7 @@ def test_a_slot_that_was_left_to_others_has_a_result_if_it_is_fetched_again():
 @pytest.mark.parametrize(("is_complete", "findings"), [(True, []), (False, [(("n1",), "at-risk")])])
 def test_copies_that_were_left_out_cause_a_loss_only_at_a_later_restart(is_complete, findings):
     owner = Owner(THREE, is_complete=is_complete)
-    assert owner.judge(n2=THINNING, n3=THINNING if not is_complete else EMPTY) == findings
+    assert owner.judge(n2=WAS_COMPLETE, n3=WAS_COMPLETE if not is_complete else EMPTY) == findings
 
 
 def test_intact_slots_and_those_that_leave_hide_no_loss_in_the_same_slice():
@@ -214,7 +224,7 @@ def test_intact_slots_and_those_that_leave_hide_no_loss_in_the_same_slice():
     owner.follow(joined)
     owner.audit.begin(list(slots), is_hand_over=False)
     for source in ("n2", "n3"):
-        owner.audit.take_grades(source, joined.version, dict.fromkeys(slots[::2], COMPLETE), at(1))
+        owner.audit.take_completeness(source, joined.version, dict.fromkeys(slots[::2], COMPLETE), at(1))
     owner.audit.end(set(slots))
     owner.audit.poll(set(), at(1))
     staying = [slot for slot in slots[1::2] if "n1" in ring(*joined.ids).owners(slot)]
@@ -228,13 +238,13 @@ def test_a_slot_is_not_lost_if_most_owners_have_it_in_their_files():
 
 def test_copies_with_different_spreads_count_together_among_the_owners_of_the_wider():
     owner = Owner(THREE)
-    assert owner.judge(n2=proof_of(COMPLETE, 4), n3=proof_of(THINNED, 5)) == []
+    assert owner.judge(n2=pack_completeness(COMPLETE, 4), n3=pack_completeness(LACKS_VALUES, 5)) == []
 
 
 def test_a_new_owner_is_no_restarted_one():
     owner = Owner(first("n2", "n3", "n4"), is_complete=False)
     owner.follow(owner.record.next("n2", "replaced", lost=["n4"], put=places("n1")))
-    assert owner.judge(n2=THINNING, n3=THINNING) == []
+    assert owner.judge(n2=WAS_COMPLETE, n3=WAS_COMPLETE) == []
 
 
 def test_a_slot_is_not_lost_if_another_new_owner_has_sent_some_of_it():
@@ -250,7 +260,7 @@ def test_a_report_names_the_owners_without_a_whole_copy():
 
 def test_a_whole_copy_of_each_owner_in_a_smaller_ring_does_not_speak_for_those_that_are_gone():
     owner = Owner(first("n1"), is_complete=False)
-    owner.load(bytes([proof_of(COMPLETE, 3)]))
+    owner.load(bytes([pack_completeness(COMPLETE, 3)]))
     owner.audit.former_holders.recall(["n2", "n3"])
     assert owner.judge() == [(("n2", "n3"), "at-risk")]
     owner.copies.forget([SLOT])
@@ -263,12 +273,12 @@ def test_the_spread_of_a_partial_copy_does_not_count():
     owner = Owner(first("n1", "n2"))
     owner.audit.former_holders.recall(["n3"])
     owner.copies.interrupt()
-    assert owner.judge(n2=proof_of(PARTIAL, 3)) == [(("n2",), "at-risk")]
+    assert owner.judge(n2=pack_completeness(PARTIAL, 3)) == [(("n2",), "at-risk")]
 
 
 def test_a_copy_with_a_wider_spread_proves_nothing_alone_and_needs_a_hand_over():
     owner = Owner(first("n1", "n2"), is_complete=False)
-    assert owner.judge(n2=proof_of(COMPLETE, 3)) == [(("n1",), "at-risk")]
+    assert owner.judge(n2=pack_completeness(COMPLETE, 3)) == [(("n1",), "at-risk")]
     owner.copies.widen(3)
     assert owner.audit.spread_beyond(2, [SLOT]) == {SLOT}
 
@@ -281,7 +291,7 @@ def test_an_unheard_owner_is_compared_later_if_the_others_may_lack_a_write(sprea
     owner.audit._write_quorum = lambda _owners: quorum
     owner.copies.widen(spread)
     owner.follow(THREE.next("n1", "drained", remove=["n3"]))
-    assert owner.judge(n3=proof_of(COMPLETE, spread)) == []
+    assert owner.judge(n3=pack_completeness(COMPLETE, spread)) == []
     assert (owner.copies.spread(SLOT), owner.audit.to_compare) == (spread if unheard else 2, set())
     owner.follow(settled(owner.record))
     assert owner.audit.to_compare == unheard
@@ -330,7 +340,7 @@ def test_a_departed_source_counts_as_empty_only_where_a_body_is_missing(is_remov
     owner, slots = Owner(first("n1", "n2"), is_complete=False), {SLOT, SLOT + 1}
     removed = owner.record.next("n1", "removed", lost=["n2"])
     owner.audit.begin(list(slots), is_hand_over=False)
-    owner.audit.take_grades("n2", owner.record.version, dict.fromkeys(slots, COMPLETE), at(1))
+    owner.audit.take_completeness("n2", owner.record.version, dict.fromkeys(slots, COMPLETE), at(1))
     owner.audit.end({SLOT})
     owner.follow(*[removed] * is_removed_first)
     owner.audit.poll({SLOT}, at(1))
@@ -393,7 +403,7 @@ def test_no_more_members_are_remembered_than_a_report_can_name():
 def test_findings_with_the_same_cause_are_one_report_however_long_healing_takes():
     audit = Owner(THREE, is_complete=False).audit
     audit.begin([0, 1, 2], is_hand_over=False)
-    audit.take_grades("n3", THREE.version, {0: SAVED, 1: SAVED}, at(1))
+    audit.take_completeness("n3", THREE.version, {0: SAVED, 1: SAVED}, at(1))
     for slot in range(3):
         audit.end({slot})
         audit.poll(set(), at(100 * slot))

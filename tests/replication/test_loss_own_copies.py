@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from tests.support.replication.replicas import ring
 from zephyr.config import SLOTS
 from zephyr.protocol.loss_report import LossReport, slot_set
-from zephyr.replication.loss.grades import COMPLETE, EMPTY, PARTIAL, THINNED, THINNING, proof_of
+from zephyr.replication.loss.completeness import COMPLETE, EMPTY, LACKS_VALUES, PARTIAL, WAS_COMPLETE, pack_completeness
 from zephyr.replication.loss.own_copies import OwnCopies
 
 SLOT, OTHER, LAST = 1, 2, SLOTS - 1
@@ -38,31 +38,31 @@ def lost(*slots, first_ms=1000, last_ms=2000):
 
 
 def test_data_makes_a_copy_partial_and_only_a_result_makes_it_complete(copies):
-    grades = [(copies.grade(LAST), copies.is_audited(LAST))]
+    levels = [(copies.level(LAST), copies.is_audited(LAST))]
     for step in (copies.receive, copies.complete, copies.receive):
         step([LAST], (), 0)
-        grades.append((copies.grade(LAST), copies.is_audited(LAST)))
-    assert grades == [(EMPTY, False), (PARTIAL, False), (COMPLETE, True), (COMPLETE, True)]
+        levels.append((copies.level(LAST), copies.is_audited(LAST)))
+    assert levels == [(EMPTY, False), (PARTIAL, False), (COMPLETE, True), (COMPLETE, True)]
     copies.interrupt()
-    assert (copies.grade(LAST), copies.is_audited(LAST)) == (THINNED, False)
+    assert (copies.level(LAST), copies.is_audited(LAST)) == (LACKS_VALUES, False)
 
 
 def test_a_file_counts_as_complete_where_it_has_lost_nothing(copies, resumed):
     resumed.update([SLOT, OTHER, LAST])
-    copies.thin_file(OTHER)
+    copies.lower_file_level(OTHER)
     copies.complete([LAST], (), 0)
-    assert [copies.grade(slot) for slot in (0, SLOT, OTHER, LAST)] == [EMPTY, COMPLETE, THINNED, COMPLETE]
+    assert [copies.level(slot) for slot in (0, SLOT, OTHER, LAST)] == [EMPTY, COMPLETE, LACKS_VALUES, COMPLETE]
     copies.interrupt()
-    assert [copies.grade(slot) for slot in (0, SLOT, OTHER, LAST)] == [EMPTY, COMPLETE, THINNED, THINNED]
-    assert copies.for_file([SLOT, LAST])[SLOT :: LAST - SLOT] == bytes([COMPLETE, THINNED])
+    assert [copies.level(slot) for slot in (0, SLOT, OTHER, LAST)] == [EMPTY, COMPLETE, LACKS_VALUES, LACKS_VALUES]
+    assert copies.for_file([SLOT, LAST])[SLOT :: LAST - SLOT] == bytes([COMPLETE, LACKS_VALUES])
 
 
 def test_a_result_replaces_the_grade_from_the_file(copies, resumed):
     resumed.add(SLOT)
-    copies.recall(bytes([proof_of(PARTIAL, 0)]))
+    copies.recall(bytes([pack_completeness(PARTIAL, 0)]))
     assert copies.for_file([SLOT]) == bytes([PARTIAL])
     copies.complete([SLOT], (), 0)
-    assert (copies.grade(SLOT), copies.for_file([SLOT])) == (COMPLETE, bytes([COMPLETE]))
+    assert (copies.level(SLOT), copies.for_file([SLOT])) == (COMPLETE, bytes([COMPLETE]))
 
 
 def test_a_file_without_whole_slots_has_no_proofs(copies):
@@ -73,25 +73,27 @@ def test_a_file_without_whole_slots_has_no_proofs(copies):
 def test_a_file_gives_no_grade_above_complete_and_narrows_no_spread(copies, resumed, count):
     resumed.add(LAST)
     copies.widen(3)
-    copies.recall(bytes([proof_of(7, 2)]) * count)
-    assert copies.for_file([LAST]) == bytes([proof_of(COMPLETE, 3)])
-    copies.recall(bytes([proof_of(THINNED, 4)]) * count)
-    assert copies.for_file([LAST]) == bytes([proof_of(THINNED, 4)])
+    copies.recall(bytes([pack_completeness(7, 2)]) * count)
+    assert copies.for_file([LAST]) == bytes([pack_completeness(COMPLETE, 3)])
+    copies.recall(bytes([pack_completeness(LACKS_VALUES, 4)]) * count)
+    assert copies.for_file([LAST]) == bytes([pack_completeness(LACKS_VALUES, 4)])
 
 
 @pytest.mark.parametrize("count", [0, 2, SLOTS - 1, SLOTS + 1])
 def test_proofs_of_another_length_are_ignored(copies, resumed, count):
     resumed.add(0)
-    copies.recall(bytes([proof_of(PARTIAL, 4)]) * count)
+    copies.recall(bytes([pack_completeness(PARTIAL, 4)]) * count)
     assert copies.for_file([0]) == bytes([COMPLETE])
 
 
-@pytest.mark.parametrize(("evictions", "grade"), [(7, THINNING), (TURNOVER, THINNING), (TURNOVER + 1, COMPLETE)])
-def test_copies_that_were_left_out_are_missed_until_the_store_has_turned_over_twice(copies, store, evictions, grade):
+@pytest.mark.parametrize(
+    ("evictions", "grade"), [(7, WAS_COMPLETE), (TURNOVER, WAS_COMPLETE), (TURNOVER + 1, COMPLETE)]
+)
+def test_copies_that_were_left_out_are_missed_until_the_store_has_turned_over_twice(copies, store, evictions, level):
     copies.complete([SLOT], (), 0)
     copies.leave_out(["n1"])
     store.evictions = evictions
-    assert (copies.grade(SLOT), copies.grade(OTHER)) == (grade, EMPTY)
+    assert (copies.level(SLOT), copies.level(OTHER)) == (level, EMPTY)
 
 
 @pytest.mark.parametrize("last", ["n1", "n3"])
@@ -100,25 +102,25 @@ def test_they_are_missed_until_each_other_member_was_compared(copies, last):
     copies.leave_out(["n1", "n2"])
     copies.leave_out(["n3"])
     copies.caught_up_with("n3" if last == "n1" else "n1")
-    assert copies.grade(SLOT) == THINNING
+    assert copies.level(SLOT) == WAS_COMPLETE
     copies.caught_up_with(last)
-    assert copies.grade(SLOT) == COMPLETE
+    assert copies.level(SLOT) == COMPLETE
 
 
 @pytest.mark.parametrize("last", ["n1", "n3"])
 def test_after_a_change_of_the_ring_they_may_be_with_any_member(copies, last):
     copies.complete([SLOT], (), 0)
     copies.owners_changed(ring("n1", "n2", "n4"))
-    assert copies.grade(SLOT) == COMPLETE
+    assert copies.level(SLOT) == COMPLETE
     copies.leave_out(["n4"])
     copies.owners_changed(ring("n1", "n2", "n3"))
     copies.leave_out([])
     copies.caught_up_with("n3" if last == "n1" else "n1")
-    assert copies.grade(SLOT) == THINNED
+    assert copies.level(SLOT) == LACKS_VALUES
     copies.caught_up_with(last)
-    assert copies.grade(SLOT) == COMPLETE
+    assert copies.level(SLOT) == COMPLETE
     copies.leave_out(["n1"])
-    assert copies.grade(SLOT) == THINNING
+    assert copies.level(SLOT) == WAS_COMPLETE
 
 
 @pytest.mark.parametrize(("evictions", "spread"), [(7, 3), (TURNOVER, 3), (TURNOVER + 1, 2)])
@@ -157,23 +159,23 @@ def test_a_slot_that_returns_is_partial_if_the_store_still_has_it(copies, store)
     copies.complete([SLOT, OTHER, 3, LAST], (), 0)
     copies.keep_only({LAST})
     copies.keep_only({LAST})
-    assert [copies.grade(slot) for slot in slots] == [EMPTY, EMPTY, EMPTY, EMPTY, COMPLETE]
+    assert [copies.level(slot) for slot in slots] == [EMPTY, EMPTY, EMPTY, EMPTY, COMPLETE]
     copies.forget([OTHER])
     copies.keep_only(set(slots))
-    assert [copies.grade(slot) for slot in slots] == [EMPTY, PARTIAL, EMPTY, EMPTY, COMPLETE]
+    assert [copies.level(slot) for slot in slots] == [EMPTY, PARTIAL, EMPTY, EMPTY, COMPLETE]
 
 
 def test_writes_alone_give_an_owned_slot_no_grade(copies, store):
     store.slots = [SLOT]
     for _ in range(2):
         copies.keep_only({SLOT})
-    assert copies.grade(SLOT) == EMPTY
+    assert copies.level(SLOT) == EMPTY
 
 
 def test_an_owned_slot_keeps_its_grade_without_any_entry(copies):
     copies.complete([SLOT], (), 0)
     copies.keep_only({SLOT})
-    assert copies.grade(SLOT) == COMPLETE
+    assert copies.level(SLOT) == COMPLETE
 
 
 @pytest.mark.parametrize(("since_ms", "has_survived"), [(999, True), (1500, True), (2000, True), (2001, False)])

@@ -124,8 +124,8 @@ def test_an_answer_of_another_form_raises_an_error():
     transfer.slots[SLOT] = None
     transfer.request(b"")
     page = RangePage(pack_page([]), 1, bytes(16)).encode()
-    too_many_grades = (*page, b"", False, b"\5\5")
-    bad = [(), page[:2], (((b"key", b"short"),), *page[1:]), (page[0], 2, page[2]), (*page, 1), too_many_grades]
+    too_many_levels = (*page, b"", False, b"\5\5")
+    bad = [(), page[:2], (((b"key", b"short"),), *page[1:]), (page[0], 2, page[2]), (*page, 1), too_many_levels]
     for payload in bad:
         with pytest.raises(ValidationError):
             transfer.take(PeerAnswered(1, Status.OK, payload), at(2))

@@ -29,7 +29,7 @@ from zephyr.protocol.operations import (
 )
 from zephyr.protocol.pages import SlotPart, pack_page, unpack_page
 from zephyr.protocol.peer import Operation, Status
-from zephyr.replication.loss.grades import COMPLETE, EMPTY, PARTIAL, THINNED
+from zephyr.replication.loss.completeness import COMPLETE, EMPTY, LACKS_VALUES, PARTIAL
 from zephyr.replication.repair.merkle import ROOT
 from zephyr.ring.absence import UNRECORDED
 from zephyr.ring.slots import key_slot
@@ -482,12 +482,12 @@ def test_the_report_of_a_kept_value_names_the_owners_that_were_away():
 
 
 @pytest.mark.parametrize(("is_audited", "grade"), [(True, COMPLETE), (False, EMPTY)])
-def test_a_slot_that_has_had_stale_values_proves_nothing_unless_it_was_owned_without_a_break(is_audited, grade):
+def test_a_slot_that_has_had_stale_values_proves_nothing_unless_it_was_owned_without_a_break(is_audited, level):
     member = Member()
     (member.audit.copies.complete if is_audited else member.audit.copies.receive)([SLOT], (), member.now.unix_ms)
     member.pause()
     member.answer(n1=ABSENT, n2=ABSENT)
-    assert member.audit.copies.grade(SLOT) == grade
+    assert member.audit.copies.level(SLOT) == level
 
 
 @pytest.mark.parametrize(
@@ -496,19 +496,19 @@ def test_a_slot_that_has_had_stale_values_proves_nothing_unless_it_was_owned_wit
         (1, (NOTHING, NOTHING), True, COMPLETE),
         (2, (IN_FILE, NOTHING), True, COMPLETE),
         (2, (IN_FILE, IN_FILE), True, COMPLETE),
-        (2, (NOTHING, NOTHING), False, THINNED),
+        (2, (NOTHING, NOTHING), False, LACKS_VALUES),
         (2, (IN_FILE, STAYED_WITHOUT), False, PARTIAL),
         (2, (IN_SYNC, STAYED_WITHOUT), True, COMPLETE),
-        (0, (IN_FILE, IN_FILE), False, THINNED),
+        (0, (IN_FILE, IN_FILE), False, LACKS_VALUES),
     ],
     ids=["its own file", "enough", "more", "too few", "an objection", "an owner in sync", "no full stop"],
 )
-def test_a_value_from_a_file_needs_an_owner_in_sync_or_enough_files(files_needed, said, is_kept, grade):
+def test_a_value_from_a_file_needs_an_owner_in_sync_or_enough_files(files_needed, said, is_kept, level):
     member = Member()
     member.rebalancing.resume([SLOT])
     member.stale.on_file(STOP, files_needed, member.now)
     member.answer(n1=said[0], n2=said[1])
-    assert (member.has(), member.audit.copies.grade(SLOT)) == (is_kept, grade)
+    assert (member.has(), member.audit.copies.level(SLOT)) == (is_kept, level)
 
 
 # --- values that wait ---------------------------------------------------------------------------------

@@ -28,9 +28,11 @@ NODES_NAMED_MAX: Final = 5
 """Limit of the ids in a summary."""
 REPORT_BYTES_MAX: Final = 3 * SLOTS // 8 + 66 * MEMBERS_MAX + 64
 assert REPORT_BYTES_MAX + PAGE_RANGES_MAX <= FRAME_OVERHEAD_BYTES // 2, "a page of rebalancing carries one report"
-_PROOFS_BYTES_MAX: Final = SLOTS + 66 * MEMBERS_MAX
+_COMPLETENESS_BYTES_MAX: Final = SLOTS + 66 * MEMBERS_MAX
 """What a state file says of its copies: a byte for each slot, and the members that are gone."""
-assert REPORTS_MAX * REPORT_BYTES_MAX + _PROOFS_BYTES_MAX + RING_RECORD_BYTES_MAX < SHARED_BYTES_MAX, "a file's header"
+assert REPORTS_MAX * REPORT_BYTES_MAX + _COMPLETENESS_BYTES_MAX + RING_RECORD_BYTES_MAX < SHARED_BYTES_MAX, (
+    "a file's header"
+)
 
 
 class LossReport(Struct, frozen=True):

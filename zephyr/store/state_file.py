@@ -238,11 +238,11 @@ class StateReader:
         keep: Callable[[bytes, int], None],
         on_header: Callable[[Departure], None] = lambda _departure: None,
         keep_body: Callable[[bytes, Body], None] = lambda _revision, _body: None,
-        count_thinned: Callable[[], int] = lambda: 0,
+        count_trimmed: Callable[[], int] = lambda: 0,
     ) -> None:
         """`has_room` gets the size of a page in bytes, and `keep` the page. Both also get its number of entries.
 
-        `count_thinned` returns how many entries of the kept pages were dropped since, to make room for later ones.
+        `count_trimmed` returns how many entries of the kept pages were dropped since, to make room for later ones.
         """
         self.is_over = False
         """Whether further bytes would be ignored."""
@@ -255,7 +255,7 @@ class StateReader:
         self._keep = keep
         self._on_header = on_header
         self._keep_body = keep_body
-        self._count_thinned = count_thinned
+        self._count_trimmed = count_trimmed
         self._snapshot: Snapshot | None = None
         self._snapshot_bytes = 0
         self._buffer = bytearray()
@@ -293,11 +293,11 @@ class StateReader:
         problems = [self._end_problem] if self._end_problem else []
         if self._damaged:
             problems.append(f"{self._damaged} entries are in damaged pages")
-        thinned = self._count_thinned()
-        if self._left_out or thinned:
-            problems.append(f"{self._left_out + thinned} entries do not fit into --memory")
+        trimmed = self._count_trimmed()
+        if self._left_out or trimmed:
+            problems.append(f"{self._left_out + trimmed} entries do not fit into --memory")
         problems += self._other_losses
-        return Loaded(self.departure, self._entries - thinned, self._size_bytes, "; ".join(problems))
+        return Loaded(self.departure, self._entries - trimmed, self._size_bytes, "; ".join(problems))
 
     def take_whole_slots(self) -> set[int]:
         """Return the slots that the file has in full, and forget them."""

@@ -27,7 +27,7 @@ from zephyr.protocol.model import Instant, NodeId, Version
 from zephyr.protocol.operations import CheckKeys, CheckSavedKeys, Fields, KeyStatements, Message, RangePage, Refusal
 from zephyr.protocol.pages import SlotPart, pack_page, unpack_page
 from zephyr.protocol.peer import Status
-from zephyr.replication.loss.grades import PARTIAL, THINNED
+from zephyr.replication.loss.completeness import LACKS_VALUES, PARTIAL
 from zephyr.replication.repair.rebalancing import Rebalancing
 from zephyr.replication.repair.survey import Survey, UnverifiedValue, keys_and_versions
 from zephyr.ring.record import RingRecord
@@ -260,7 +260,9 @@ class StaleValues:
             copies = self._rebalancing.audit.copies
             if self._files_needed is not None:
                 # If enough files have the value, a majority may have acknowledged it.
-                copies.thin_file(value.slot, PARTIAL if self._has_enough_files([*value.said.values()]) else THINNED)
+                copies.lower_file_level(
+                    value.slot, PARTIAL if self._has_enough_files([*value.said.values()]) else LACKS_VALUES
+                )
             elif not copies.is_audited(value.slot):
                 copies.forget([value.slot])  # It must not seem to have come back with data that was lost.
 

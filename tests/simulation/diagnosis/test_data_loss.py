@@ -185,7 +185,7 @@ def test_a_full_stop_that_cuts_a_hand_over_short_loses_no_write_of_the_dead_owne
     cluster.stop(cluster.ids)
     reader = StateReader(lambda *_: True, lambda *_: None)
     reader.feed(cluster.simulation.files["n1"])
-    assert reader.departure.proofs
+    assert reader.departure.completeness
     cluster.simulation.copy_s = 0.0
     cluster.heal()
     assert (cluster.reports(), cluster.take_lost()) == ((), set())

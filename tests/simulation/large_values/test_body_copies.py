@@ -103,7 +103,7 @@ def test_an_owner_does_not_tell_a_full_one_that_it_holds_a_collection_before_it_
     cluster = client.cluster
     node = cluster.node(client.third)
     census = RangePager(cluster.node(client.second).store).request(
-        {key_slot(KEY): None}, has_room=False, lists_all=True, wants_grades=False
+        {key_slot(KEY): None}, has_room=False, lists_all=True, wants_completeness=False
     )
 
     def status():

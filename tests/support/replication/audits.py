@@ -1,4 +1,4 @@
-"""The loss audit of one node, for tests that give it ring records and the proofs of its sources."""
+"""The loss audit of one node, for tests that give it ring records and the completeness bytes of its sources."""
 
 from msgspec.structs import replace
 
@@ -47,21 +47,21 @@ class Owner:
             former = record.former and ring(*[place.id for place in record.former.places], replicas=replicas)
             self.audit.ring_changed(record, ring(*record.ids, replicas=replicas), former, EPOCH, at(1))
 
-    def fetch(self, **proofs):
+    def fetch(self, **completeness_bytes):
         """Open the slot, and let these sources send it."""
         self.audit.begin([self.slot], is_hand_over=True)
-        for source, proof in proofs.items():
-            self.audit.take_grades(source, self.record.version, {self.slot: proof}, at(1))
+        for source, completeness_byte in completeness_bytes.items():
+            self.audit.take_completeness(source, self.record.version, {self.slot: completeness_byte}, at(1))
         self.audit.end({self.slot})
 
-    def judge(self, unfinished=(), **proofs):
-        self.fetch(**proofs)
+    def judge(self, unfinished=(), **completeness_bytes):
+        self.fetch(**completeness_bytes)
         self.audit.poll(set(unfinished), at(1))
         return self.findings
 
-    def load(self, proofs):
+    def load(self, completeness_bytes):
         self.node.rebalancing.resume([self.slot])
-        self.copies.recall(proofs)
+        self.copies.recall(completeness_bytes)
 
     @property
     def findings(self):

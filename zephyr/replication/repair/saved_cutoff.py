@@ -61,17 +61,17 @@ class Cutoff:
 
     def warmer(self, parts: list[SlotPart]) -> list[SlotPart]:
         """Return the parts without the entries and ghosts that are left out."""
-        thinned = [self._warmer_part(part) for part in parts]
-        return [part for part in thinned if part.entries or part.ghosts]
+        trimmed = [self._warmer_part(part) for part in parts]
+        return [part for part in trimmed if part.entries or part.ghosts]
 
     def _warmer_part(self, part: SlotPart) -> SlotPart:
         keys: set[Key] = set()
         for at, (key, record) in enumerate(part.entries.items()):
             if self._entry_rank(part, at, key, record) > self._rank:
                 keys.add(key)
-        thinned = part.only(keys)
+        trimmed = part.only(keys)
         ghosts = [ghost for ghost in GHOST.iter_unpack(part.ghosts) if _rank(ghost[1], 0) > self._rank]
-        return SlotPart(part.slot, thinned.entries, thinned.used_ms, b"".join([GHOST.pack(*item) for item in ghosts]))
+        return SlotPart(part.slot, trimmed.entries, trimmed.used_ms, b"".join([GHOST.pack(*item) for item in ghosts]))
 
     def _entry_rank(self, part: SlotPart, at: int, key: Key, record: bytes) -> _Rank:
         is_kept = self._protection.policy_of(key) is self._protection.kept

@@ -4,7 +4,7 @@ The pages stay packed and outside the store until the node knows that the file i
 
 The file of a full store needs more than the store has, because it contains the ghosts. It may therefore exceed the
 store's limit, and take the room that the memory formula leaves for the gaps of the heap, which a new process does not
-have yet. A file that is still too large is *thinned* (`zephyr.replication.repair.saved_cutoff`).
+have yet. A file that is still too large is *trimmed* (`zephyr.replication.repair.saved_cutoff`).
 """
 
 from typing import Final
@@ -26,7 +26,7 @@ from zephyr.store.store import VALUE_SHARE_MAX, Store
 PACKED_SHARE_MAX: Final = 31 / 32
 """Share of the store that the pages may take with all else that cannot be evicted."""
 SPARE_SHARE: Final = 1 / 32
-"""Thinning frees this share of the store more than a block needs, because a page that is dropped later goes whole."""
+"""Trimming frees this share of the store more than a block needs, because a page that is dropped later goes whole."""
 STORED_ENTRY_BYTES_MIN: Final = 128
 """No store has more than one entry or ghost for this many of its bytes. Packed, more small entries would fit, but they
 would leave no memory for the first pages that are stored."""
@@ -65,24 +65,24 @@ class SavedPages:
         """The revisions of the bodies whose page has yet to be read."""
         self._loaded_count = 0
         self.left_out = 0
-        """Number of the entries and ghosts that thinning has dropped."""
+        """Number of the entries and ghosts that trimming has dropped."""
         self._newest_left_out: dict[int, Version] = {}
         self._cutoff: Cutoff | None = None
-        self._unthinned: list[SavedPage] = []
+        self._untrimmed: list[SavedPage] = []
         """The pages that were loaded before the cutoff last rose."""
 
     # --- loading --------------------------------------------------------------------------------------
 
     def make_room(self, size_bytes: int, count: int) -> bool:
-        """Return whether a block fits into memory, after thinning the earlier pages as far as it needs.
+        """Return whether a block fits into memory, after trimming the earlier pages as far as it needs.
 
         As a last resort, a page, which has a `count`, displaces the bodies of its heads.
         """
         limit_bytes = self._memory.limit_bytes
         if not self._may_hold(size_bytes, count) and size_bytes <= limit_bytes * VALUE_SHARE_MAX:
             wanted_bytes = size_bytes + int(limit_bytes * SPARE_SHARE)
-            while not self._may_hold(wanted_bytes, count) and (self._unthinned or self._raise_cutoff()):
-                self._thin(self._unthinned.pop())
+            while not self._may_hold(wanted_bytes, count) and (self._untrimmed or self._raise_cutoff()):
+                self._trim(self._untrimmed.pop())
         while count and self._headless and not self.fits(size_bytes):
             state = self._headless.pop()
             self._memory.count_restored(-self._bodies.pop(state))
@@ -106,7 +106,7 @@ class SavedPages:
         self._loaded_count += count
         self._headless.clear()
         self._memory.count_restored(len(packed))
-        self._thin(page)
+        self._trim(page)
 
     def _raise_cutoff(self) -> bool:
         """Choose more entries to leave out, and return whether there were any."""
@@ -114,10 +114,10 @@ class SavedPages:
         sample = pages[:: len(pages) // SAMPLED_PAGES_MAX + 1]
         self._cutoff = cutoff = self._cutoff or Cutoff(self._store.values.protection)
         if cutoff.rise([part for page in sample for part in page.parts()]):
-            self._unthinned = pages
-        return len(self._unthinned) > 0
+            self._untrimmed = pages
+        return len(self._untrimmed) > 0
 
-    def _thin(self, page: SavedPage) -> None:
+    def _trim(self, page: SavedPage) -> None:
         """Drop a page's entries and ghosts up to the cutoff, with their bodies."""
         if self._cutoff is None:
             return
@@ -144,11 +144,11 @@ class SavedPages:
     # --- storing --------------------------------------------------------------------------------------
 
     def end_loading(self) -> None:
-        """Let go of the pages that were listed for thinning."""
-        self._unthinned = []
+        """Let go of the pages that were listed for trimming."""
+        self._untrimmed = []
 
     def take_left_out(self) -> dict[int, Version]:
-        """Return for each slot the highest version that thinning has dropped, and forget them."""
+        """Return for each slot the highest version that trimming has dropped, and forget them."""
         newest, self._newest_left_out = self._newest_left_out, {}
         return newest
 
