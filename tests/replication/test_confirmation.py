@@ -46,10 +46,10 @@ def test_an_owner_without_the_value_confirms_it_up_to_its_version_or_its_verific
     ],
 )  # fmt: skip
 def test_the_voters_meet_every_write_quorum_or_are_all_that_are_in_sync(
-    *, owners, lost, standings, spread, write_quorum, expected
+    *, owners, lost, standings, replica_count, write_quorum, expected
 ):
     states = {
-        node_id: SlotState(STANDINGS[letter], spread, *[VERSION_ZERO] * 3)
+        node_id: SlotState(STANDINGS[letter], replica_count, *[VERSION_ZERO] * 3)
         for node_id, letter in zip("abcd", standings, strict=False)
         if letter != "-"
     }

@@ -45,12 +45,12 @@ def test_the_copies_of_a_removed_node_are_no_longer_complete(record, level):
     [({"n3": pack_completeness(COMPLETE, 3)}, 2), ({"n3": pack_completeness(WAS_COMPLETE, 3)}, 3), ({}, 3)],
     ids=["a complete copy", "a thinning copy", "none"],
 )
-def test_a_hand_over_without_an_owner_lacks_writes_only_if_the_other_copies_may(sent, spread):
+def test_a_hand_over_without_an_owner_lacks_writes_only_if_the_other_copies_may(sent, replica_count):
     owner = Owner(FIRST)
     owner.follow(FIRST.next("n2", "drained", remove=["n3"]))
     owner.judge(**sent)
     owner.follow(settled(owner.record))
-    assert (owner.copies.completeness_byte(SLOT), owner.findings) == (pack_completeness(COMPLETE, spread), [])
+    assert (owner.copies.completeness_byte(SLOT), owner.findings) == (pack_completeness(COMPLETE, replica_count), [])
 
 
 @pytest.mark.parametrize(

@@ -14,7 +14,7 @@ from zephyr.replication.loss.completeness import (
     judge,
     level_in,
     pack_completeness,
-    spread_in,
+    replica_count_in,
 )
 
 
@@ -30,11 +30,13 @@ def test_a_slot_is_intact_exactly_if_each_quorum_has_a_complete_copy_or_no_owner
 
 
 @pytest.mark.parametrize(("owners", "spread"), [(n, s) for n in range(1, 4) for s in range(6)])
-def test_the_owners_beyond_the_ring_count_as_empty(owners, spread):
+def test_the_owners_beyond_the_ring_count_as_empty(owners, replica_count):
     for levels in product((EMPTY, PARTIAL, LACKS_VALUES, COMPLETE), repeat=owners):
-        padded = [*levels, *[EMPTY] * (spread - owners)]
+        padded = [*levels, *[EMPTY] * (replica_count - owners)]
         for quorum in range(1, len(padded) + 1):
-            assert judge([*levels], quorum, is_restart=False, spread=spread) == judge(padded, quorum, is_restart=False)
+            assert judge([*levels], quorum, is_restart=False, replica_count=replica_count) == judge(
+                padded, quorum, is_restart=False
+            )
 
 
 @pytest.mark.parametrize(
@@ -61,5 +63,5 @@ def test_a_thinning_copy_counts_as_complete_except_at_a_restart(is_restart, verd
 def test_a_proof_has_the_grade_in_its_three_lowest_bits():
     assert (EMPTY, PARTIAL, SAVED, LACKS_VALUES, WAS_COMPLETE, COMPLETE) == (0, 1, 2, 3, 4, 5)
     for completeness_byte in range(256):
-        assert (spread_in(completeness_byte), level_in(completeness_byte)) == divmod(completeness_byte, 8)
-        assert pack_completeness(level_in(completeness_byte), spread_in(completeness_byte)) == completeness_byte
+        assert (replica_count_in(completeness_byte), level_in(completeness_byte)) == divmod(completeness_byte, 8)
+        assert pack_completeness(level_in(completeness_byte), replica_count_in(completeness_byte)) == completeness_byte

@@ -90,21 +90,21 @@ def test_a_slot_that_has_gone_to_a_new_member_is_empty_and_needs_no_result():
 
 def test_a_joiner_takes_its_spread_from_the_new_ring_alone():
     owner = Owner(first("n2"), is_complete=False)
-    assert owner.copies.spread(SLOT) == 0
+    assert owner.copies.replica_count(SLOT) == 0
     owner.follow(owner.record.next("n2", "joined", put=places("n1")))
-    assert owner.copies.spread(SLOT) == 2
+    assert owner.copies.replica_count(SLOT) == 2
 
 
 def test_a_member_that_was_lost_and_joins_again_owns_nothing_by_the_former_ring():
     owner = Owner(first("n1", "n2"))
     removed = owner.record.next("n2", "removed", lost=["n1"])
     owner.follow(removed, removed.next("n2", "joined", put=places("n1", "n3")))
-    assert owner.copies.spread(SLOT) == 3
+    assert owner.copies.replica_count(SLOT) == 3
 
 
 def test_a_draining_node_takes_its_spread_from_the_former_ring():
     owner = Owner(THREE.next("n2", "drained", remove=["n1"]), is_complete=False)
-    assert owner.copies.spread(SLOT) == 3
+    assert owner.copies.replica_count(SLOT) == 3
 
 
 def test_a_ring_without_members_does_not_hide_who_had_the_data():
@@ -280,19 +280,19 @@ def test_a_copy_with_a_wider_spread_proves_nothing_alone_and_needs_a_hand_over()
     owner = Owner(first("n1", "n2"), is_complete=False)
     assert owner.judge(n2=pack_completeness(COMPLETE, 3)) == [(("n1",), "at-risk")]
     owner.copies.widen(3)
-    assert owner.audit.spread_beyond(2, [SLOT]) == {SLOT}
+    assert owner.audit.replicated_beyond(2, [SLOT]) == {SLOT}
 
 
 @pytest.mark.parametrize(
     ("spread", "quorum", "unheard"), [(3, 2, set()), (4, 3, set()), (5, 3, {"n2"}), (3, 1, {"n2"})]
 )
-def test_an_unheard_owner_is_compared_later_if_the_others_may_lack_a_write(spread, quorum, unheard):
+def test_an_unheard_owner_is_compared_later_if_the_others_may_lack_a_write(replica_count, quorum, unheard):
     owner = Owner(THREE)
     owner.audit._write_quorum = lambda _owners: quorum
-    owner.copies.widen(spread)
+    owner.copies.widen(replica_count)
     owner.follow(THREE.next("n1", "drained", remove=["n3"]))
-    assert owner.judge(n3=pack_completeness(COMPLETE, spread)) == []
-    assert (owner.copies.spread(SLOT), owner.audit.to_compare) == (spread if unheard else 2, set())
+    assert owner.judge(n3=pack_completeness(COMPLETE, replica_count)) == []
+    assert (owner.copies.replica_count(SLOT), owner.audit.to_compare) == (replica_count if unheard else 2, set())
     owner.follow(settled(owner.record))
     assert owner.audit.to_compare == unheard
 

@@ -124,25 +124,25 @@ def test_after_a_change_of_the_ring_they_may_be_with_any_member(copies, last):
 
 
 @pytest.mark.parametrize(("evictions", "spread"), [(7, 3), (TURNOVER, 3), (TURNOVER + 1, 2)])
-def test_an_unheard_owner_keeps_only_its_slots_wide(copies, store, evictions, spread):
+def test_an_unheard_owner_keeps_only_its_slots_wide(copies, store, evictions, replica_count):
     copies.complete([SLOT, OTHER], (), 0)
     copies.widen(2)
     copies.await_comparison([SLOT], ["n1"], 3)
     store.evictions = evictions
-    assert (copies.spread(SLOT), copies.spread(OTHER)) == (spread, 2)
-    assert copies.spread_beyond(2, [SLOT, OTHER]) == ({SLOT} if spread == 3 else set())
+    assert (copies.replica_count(SLOT), copies.replica_count(OTHER)) == (replica_count, 2)
+    assert copies.replicated_beyond(2, [SLOT, OTHER]) == ({SLOT} if replica_count == 3 else set())
 
 
 def test_unheard_owners_add_up_until_all_were_compared(copies):
     copies.await_comparison([SLOT], ["n1"], 4)
     copies.await_comparison([OTHER], ["n3"], 3)
     copies.caught_up_with("n3")
-    assert (copies.spread(SLOT), copies.spread(OTHER)) == (4, 4)
+    assert (copies.replica_count(SLOT), copies.replica_count(OTHER)) == (4, 4)
     copies.narrow([OTHER], 2)
-    assert (copies.spread(SLOT), copies.spread(OTHER)) == (4, 2)
+    assert (copies.replica_count(SLOT), copies.replica_count(OTHER)) == (4, 2)
     copies.caught_up_with("n1")
     copies.await_comparison([LAST], ["n3"], 1)
-    assert (copies.spread(SLOT), copies.spread(LAST)) == (0, 1)
+    assert (copies.replica_count(SLOT), copies.replica_count(LAST)) == (0, 1)
 
 
 def test_only_slots_with_data_and_a_wider_spread_need_a_hand_over(copies):
@@ -150,7 +150,7 @@ def test_only_slots_with_data_and_a_wider_spread_need_a_hand_over(copies):
     copies.receive([SLOT, OTHER, LAST], (), 0)
     copies.narrow([OTHER], 2)
     copies.narrow([LAST], 1)
-    assert [copies.spread_beyond(count, [0, SLOT, OTHER, LAST]) for count in (2, 3)] == [{SLOT}, set()]
+    assert [copies.replicated_beyond(count, [0, SLOT, OTHER, LAST]) for count in (2, 3)] == [{SLOT}, set()]
 
 
 def test_a_slot_that_returns_is_partial_if_the_store_still_has_it(copies, store):

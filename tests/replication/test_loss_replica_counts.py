@@ -1,4 +1,4 @@
-"""A copy carries its completeness byte: a smaller ring or a restart improves neither its completeness level nor its spread."""
+"""A copy carries its completeness byte: a smaller ring or a restart improves neither its completeness level nor its replica count."""
 
 import pytest
 
@@ -39,9 +39,9 @@ def test_a_full_stop_during_a_hand_over_reports_nothing_and_keeps_the_spread():
 def test_a_larger_ring_raises_the_spread_once_the_smaller_one_takes_no_writes():
     owner = Owner(first("n1", "n2"))
     owner.follow(owner.record.next("n2", "joined", put=places("n3")))
-    assert owner.copies.spread(SLOT) == 2
+    assert owner.copies.replica_count(SLOT) == 2
     owner.follow(owner.record.advance("n2").advance("n2"))
-    assert owner.copies.spread(SLOT) == 3
+    assert owner.copies.replica_count(SLOT) == 3
 
 
 @pytest.mark.parametrize("end", ["comparison", "turnover"])

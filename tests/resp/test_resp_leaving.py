@@ -235,7 +235,7 @@ async def test_a_sentinel_port_that_knows_no_master_completes_no_hello():
         assert not await is_welcome(port, "127.0.0.1")
         async with connected(port) as sentinel:
             assert await sentinel("PING") == "+PONG"
-        served.api.spread.masters = [MasterCandidate("n2", "n2:1")]
+        served.api.balancer.masters = [MasterCandidate("n2", "n2:1")]
         assert await is_welcome(port, "127.0.0.1")
 
 

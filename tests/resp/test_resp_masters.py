@@ -69,7 +69,7 @@ async def test_the_announcement_does_not_wait_for_another_change_of_the_view(eve
         view_changed=asyncio.Event(),
         push_events=lambda: pushed.put_nowait(masters.events()),
         masters=masters,
-        spread=SimpleNamespace(due_s=inf),
+        balancer=SimpleNamespace(due_s=inf),
         sample=lambda _now_s: None,
         samples=SimpleNamespace(due_s=inf),
         topology=None,

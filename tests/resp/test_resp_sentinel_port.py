@@ -138,7 +138,7 @@ async def test_the_port_uses_the_certificate_and_the_tokens_of_the_node(tmp_path
 async def ports():
     """Return connections to the Sentinel port and to `--redis` of a node in this process."""
     async with serving(redis_sentinel_port="127.0.0.1:0") as served:
-        served.api.spread.masters = [MasterCandidate("n1", served.api.bound_address)]
+        served.api.balancer.masters = [MasterCandidate("n1", served.api.bound_address)]
         async with connected(parse_address(served.api.sentinel_address)[1]) as sentinel:
             yield sentinel, await served.connect()
 

@@ -274,7 +274,7 @@ async def test_info_counts_clients_keys_and_invalidations(served, redis):
 
 async def test_a_client_may_track_at_the_sentinel_port_too():
     async with serving(redis_sentinel_port="127.0.0.1:0") as served:
-        served.api.spread.masters = [MasterCandidate("n1", served.api.bound_address)]
+        served.api.balancer.masters = [MasterCandidate("n1", served.api.bound_address)]
         async with connected(parse_address(served.api.sentinel_address)[1]) as wire:
             sentinel = Tracked(wire)
             assert (await sentinel("HELLO 3", "CLIENT TRACKING ON BCAST"))[1] == "+OK"

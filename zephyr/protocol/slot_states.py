@@ -29,7 +29,7 @@ class SlotState(Struct, frozen=True, array_like=True, gc=False, cache_hash=True)
     """The standing and the watermarks (`zephyr.store.watermarks`) of one owner's copy of a slot."""
 
     standing: Annotated[int, Meta(ge=UNTRUSTED, le=IN_SYNC)]
-    spread: Annotated[int, Meta(ge=0, le=MEMBERS_MAX)]
+    replica_count: Annotated[int, Meta(ge=0, le=MEMBERS_MAX)]
     """The number of owners among which the writes of the slot may lie (`zephyr.replication.loss.completeness`)."""
     forgotten: _Version
     verified: _Version

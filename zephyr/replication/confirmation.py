@@ -71,7 +71,7 @@ def voters_of(
         state = states.get(owner)
         if state is not None and state.standing != UNTRUSTED and owner not in lost:
             trusted.append(owner)
-            width = max(width, state.spread)
+            width = max(width, state.replica_count)
     need = settings.confirmations(max(width, owner_count, 1))
     if len(trusted) >= need:
         return Voters(tuple(trusted), need, are_too_few=False)

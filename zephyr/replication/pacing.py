@@ -53,7 +53,7 @@ BODIES: Final = TransferPace(timeout_s=1.0, pause_s=0.0, retry_s=0.1, is_control
 RETRY_SCALE_MEMBERS: Final = 4
 
 
-def spread(retry_s: float, member_count: int) -> float:
+def retry_pause_s(retry_s: float, member_count: int) -> float:
     """Scale a retry's pause by the number of members asked. Faster retries would delay the work that they wait for."""
     return retry_s * max(1.0, member_count / RETRY_SCALE_MEMBERS)
 

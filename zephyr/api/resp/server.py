@@ -83,17 +83,17 @@ class RedisApi(RedisServerState):
         self.masters = Masters(node, self.bound_address)
         self.listener.farewell = self._say_farewell
         names = [name.encode() for name in self.commands.settings.redis_sentinel_names]
-        self.spread = SentinelBalancer(node, tell, self.view_changed.set, names or self.masters.listed_names)
-        backend.offer(ReportReadiness, self.spread.receive)
+        self.balancer = SentinelBalancer(node, tell, self.view_changed.set, names or self.masters.listed_names)
+        backend.offer(ReportReadiness, self.balancer.receive)
 
     async def follow(self) -> None:
         """Keep the slot map current, tell Sentinel's subscribers of failures, and take the samples of INFO."""
         while True:
             self.view_changed.clear()
             self.push_events()
-            assert self.spread is not None
+            assert self.balancer is not None
             self.sample(monotonic_s())
-            wait_s = min(self.spread.due_s, self.samples.due_s) - monotonic_s()
+            wait_s = min(self.balancer.due_s, self.samples.due_s) - monotonic_s()
             if self.masters is not None and self.masters.unannounced:
                 wait_s = min(wait_s, LOOK_S)
             if self.topology is not None:
@@ -113,12 +113,12 @@ class RedisApi(RedisServerState):
     def push_events(self) -> None:
         """Tell Sentinel's subscribers what has changed."""
         assert self.masters is not None
-        assert self.spread is not None
+        assert self.balancer is not None
         if events := self.masters.events():
             subscriptions.push_events(self, "standalone", lambda _host: events)
             if self.masters.is_cut_off:
                 self._dismiss_followers("cut-off")
-        change = self.spread.poll(monotonic_s())
+        change = self.balancer.poll(monotonic_s())
         if change is not None and not self.listener.is_draining:  # A draining node loses healthy peers.
             subscriptions.push_events(self, "sentinel", change.events)
 

@@ -4,11 +4,11 @@ This is quorum intersection. A write is on W of the N owners, so any N - W + 1 c
 copies have it even if they are thinned, because an owner gives up a copy for want of memory only if another has one.
 
 A completeness level holds only among so many owners: one complete copy of three is not enough, even if the ring now has one member.
-So a copy also has a *spread*, the number of owners among which its writes may lie. A larger ring raises the spread.
+So a copy also has a *spread*, the number of owners among which its writes may lie. A larger ring raises the replica count.
 Only an audit lowers it, or raises the completeness level. A restart does neither, because the state file has both.
 
 Grades travel between peers and in state files, so their numbers are fixed. They travel as a *completeness byte*: one byte with the
-completeness level in its three lowest bits, and the spread in the others.
+completeness level in its three lowest bits, and the replica count in the others.
 """
 
 from typing import Final, Literal, TypeAlias
@@ -31,9 +31,9 @@ _LEVEL_BITS: Final = 3
 Verdict: TypeAlias = Literal["intact", "at-risk", "lost"]
 
 
-def pack_completeness(level: int, spread: int) -> int:
-    """Return a completeness level and a spread in one byte."""
-    return level | spread << _LEVEL_BITS
+def pack_completeness(level: int, replica_count: int) -> int:
+    """Return a completeness level and a replica count in one byte."""
+    return level | replica_count << _LEVEL_BITS
 
 
 def level_in(completeness_byte: int) -> int:
@@ -41,8 +41,8 @@ def level_in(completeness_byte: int) -> int:
     return completeness_byte & (1 << _LEVEL_BITS) - 1
 
 
-def spread_in(completeness_byte: int) -> int:
-    """Return the spread of a completeness byte. It is 0 if none is known: the completeness level then holds in the present ring."""
+def replica_count_in(completeness_byte: int) -> int:
+    """Return the replica count of a completeness byte. It is 0 if none is known: the completeness level then holds in the present ring."""
     return completeness_byte >> _LEVEL_BITS
 
 
@@ -51,13 +51,13 @@ def has_data(level: int) -> bool:
     return level not in (EMPTY, SAVED)
 
 
-def judge(levels: list[int], write_quorum: int, *, is_restart: bool, spread: int = 0) -> Verdict:
-    """Judge a slot by the completeness levels of all its owners. If the `spread` is larger, the further owners count as empty.
+def judge(levels: list[int], write_quorum: int, *, is_restart: bool, replica_count: int = 0) -> Verdict:
+    """Judge a slot by the completeness levels of all its owners. If the `replica_count` is larger, the further owners count as empty.
 
     Copies that were left out after a ring change did not cause a loss in that change, but count at a later restart.
     """
     complete = levels.count(COMPLETE) + (0 if is_restart else levels.count(WAS_COMPLETE))
-    gone = max(0, spread - len(levels))
+    gone = max(0, replica_count - len(levels))
     if complete > len(levels) + gone - write_quorum or (not gone and min(levels, default=EMPTY) >= SAVED):
         return "intact"
     has_any = 2 * levels.count(SAVED) > len(levels) or any(has_data(level) for level in levels)

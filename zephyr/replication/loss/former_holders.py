@@ -31,7 +31,7 @@ class FormerHolders:
         """Note that the new owners have had their audit, and are owners like any others."""
         self._new_owners = ()
 
-    def to_name(self, lacking: list[NodeId], *, is_spread_wider: bool) -> list[NodeId]:
+    def to_name(self, lacking: list[NodeId], *, has_more_replicas: bool) -> list[NodeId]:
         """Return whom to name for a slot of which these owners have no whole copy."""
         named = [owner for owner in lacking if owner not in self._new_owners]
-        return [*named, *self.gone] if is_spread_wider or len(named) < len(lacking) else named
+        return [*named, *self.gone] if has_more_replicas or len(named) < len(lacking) else named

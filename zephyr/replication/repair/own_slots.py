@@ -18,9 +18,9 @@ class OwnSlots:
         self,
         store: Store,
         standing: Callable[[int], int] = lambda _slot: IN_SYNC,
-        spread: Callable[[int], int] = lambda _slot: 0,  # pragma: no mutate (no spread below two counts)
+        replica_count: Callable[[int], int] = lambda _slot: 0,  # pragma: no mutate (no replica count below two counts)
     ) -> None:
-        self.spread = spread
+        self.replica_count = replica_count
         self.started: Version = b""
         """When this process started, while it checks the slots of a place that an earlier one has had. Otherwise empty.
 
@@ -43,13 +43,18 @@ class OwnSlots:
         """Return the state of a slot."""
         watermarks = self._watermarks
         forgotten, verified = watermarks.forgotten(slot), watermarks.verified[slot]
-        return SlotState(self._standing(slot), self.spread(slot), forgotten, verified, watermarks.closed)
+        return SlotState(self._standing(slot), self.replica_count(slot), forgotten, verified, watermarks.closed)
 
     def pack(self, slots: Iterable[int]) -> bytes:
         """Return the states of some slots for a peer or a state file. At cluster version 10, nobody reads them."""
         watermarks = self._watermarks
         alike: dict[tuple[int, int, Version, Version], list[int]] = {}
         for slot in slots if watermarks.is_in_force else ():
-            fields = self._standing(slot), self.spread(slot), watermarks.forgotten(slot), watermarks.verified[slot]
+            fields = (
+                self._standing(slot),
+                self.replica_count(slot),
+                watermarks.forgotten(slot),
+                watermarks.verified[slot],
+            )
             alike.setdefault(fields, []).append(slot)
         return pack_states([(SlotState(*fields, watermarks.closed), found) for fields, found in alike.items()])

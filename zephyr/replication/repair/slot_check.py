@@ -184,7 +184,7 @@ class SlotChecks:
         for slot in states.keys() & self.open:
             state, first = states[slot], sent.begun.pop(slot, None)
             if first is not None and first.closed < state.closed:
-                state = SlotState(state.standing, state.spread, state.forgotten, state.verified, first.closed)
+                state = SlotState(state.standing, state.replica_count, state.forgotten, state.verified, first.closed)
             sent.complete[slot] = state
             if sent.lowest_standing.get(slot, IN_SYNC) < state.standing:
                 del sent.lowest_standing[slot]

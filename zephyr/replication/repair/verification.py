@@ -87,7 +87,7 @@ class Verification:
             return
         need = self._transfers.settings.confirmations(ring.owners_per_slot)
         limit = self._transfers.closing.proposal(now)
-        wider = rebalancing.audit.spread_beyond(ring.owners_per_slot, ring.slots_of(self._id))
+        wider = rebalancing.audit.replicated_beyond(ring.owners_per_slot, ring.slots_of(self._id))
         for owners, slots in self._groups_of(ring).items() if node_id is not None or need == 1 else ():
             if node_id is None or node_id in owners:
                 others = [self._confirmed[owner] for owner in owners if owner in self._confirmed]

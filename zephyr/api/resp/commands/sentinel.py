@@ -59,9 +59,9 @@ def _masters(session: RedisSession) -> Masters:
 
 
 def _balancer(session: RedisSession) -> SentinelBalancer:
-    if session.api.spread is None:
+    if session.api.balancer is None:
         raise CommandError(_STARTING)
-    return session.api.spread
+    return session.api.balancer
 
 
 def _names(session: RedisSession) -> list[bytes]:
