@@ -271,7 +271,7 @@ CASES = {
         op.ListKeys(SLOT, b"", SLOT + 1, b"", 10, rank=1),
         op.KeyList((), SLOT + 1, b"", (), has_all_copies=True),
     ),
-    "forgotten": (op.AskForgotten(NOW_MS, awaits_sync=True, outage="pause"), op.ForgottenSlots(b"\5\0")),
+    "forgotten": (op.AskForgotten(NOW_MS, awaits_sync=True, isolation="pause"), op.ForgottenSlots(b"\5\0")),
     "check keys": (op.CheckKeys((KEY, DatabaseKey(15, KEY)), VERSION + BALLOT), op.KeyStatements(b"\1\2")),
     "check keys since a time": (op.CheckKeys((KEY,), VERSION, NOW_MS), op.KeyStatements(b"\4")),
     "list with a group": (

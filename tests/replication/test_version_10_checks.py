@@ -243,9 +243,9 @@ class Member:
     def check(self, key, since_unix_ms=0):
         return self.call(CheckKeys((key,), version(100), since_unix_ms)).statements[0]
 
-    def forgotten(self, since_s, outage="pause", *, awaits_sync=False):
+    def forgotten(self, since_s, isolation="pause", *, awaits_sync=False):
         """Return those of the first slots in which this member may have forgotten a deletion since a moment."""
-        reply = self.call(AskForgotten(at(since_s).unix_ms, awaits_sync, outage))
+        reply = self.call(AskForgotten(at(since_s).unix_ms, awaits_sync, isolation))
         return [slot for slot in range(5) if int.from_bytes(reply.slots, "little") >> slot & 1]
 
     def report(self, second, affected, emptied=()):
@@ -363,7 +363,9 @@ def test_a_caller_that_was_cut_off_keeps_the_slots_that_may_have_lost_data_here(
 def test_only_a_caller_that_has_lost_its_place_gets_the_reports_of_lost_data():
     member = Member()
     member.report(450, affected=[2])
-    found = [member.call(AskForgotten(0, False, outage)).loss_reports for outage in ("pause", "cut", "place kept")]
+    found = [
+        member.call(AskForgotten(0, False, isolation)).loss_reports for isolation in ("pause", "cut", "place kept")
+    ]
     assert ([*map(unpack_reports, found[:2])], found[2]) == ([[*member.audit.log.reports]] * 2, b"")
 
 

@@ -133,13 +133,13 @@ class Replies:
         watermarks, slots = store.watermarks, ALL_SLOTS if self._past.started_unix_ms > since_ms else 0
         if not slots and version_unix_ms(watermarks.forgotten_anywhere) >= since_ms:
             slots = slot_set([slot for slot in range(SLOTS) if version_unix_ms(watermarks.forgotten(slot)) >= since_ms])
-        if request.outage == "place kept":
+        if request.isolation == "place kept":
             has_evicted = store.evictions > 0 or store.refused > 0 or store.is_nearly_full
             return ForgottenSlots(b"" if has_evicted else as_bits(slots))
         reports = [report for report in audit.log.reports if report.last_unix_ms >= since_ms]
         if request.awaits_sync:
             slots |= audit.copies.begun_after(since_ms) & ~_union([report.emptied for report in reports])
-        if request.outage == "cut":
+        if request.isolation == "cut":
             slots &= ~_union([slot_set(audit.unjudged), *[report.affected for report in reports]])
         return ForgottenSlots(as_bits(slots), pack_reports(audit.log.reports))
 
