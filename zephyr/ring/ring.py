@@ -245,7 +245,7 @@ class Ring:
         self._table.fill(start, stop)
         other._table.fill(start, stop)
         pairs = zip(range(start, stop), self._owners[start:stop], other._owners[start:stop], strict=True)
-        return tuple([slot for slot, mine, tnew_owners in pairs if mine != tnew_owners])
+        return tuple([slot for slot, mine, theirs in pairs if mine != theirs])
 
     def shares(self) -> dict[NodeId, tuple[float, float]]:
         """Return two shares of the slots for each member id: as primary, and as any owner. A share is 0 to 1.

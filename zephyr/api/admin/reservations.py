@@ -50,7 +50,7 @@ class DiskReservationResult(msgspec.Struct, frozen=True):
 
     obstacle: str
     """Why the member may lose data."""
-    doubt: str = ""
+    warning: str = msgspec.field(default="", name="doubt")
     """A warning: why the member has no reservation, although no obstacle is known."""
 
 
@@ -99,7 +99,8 @@ class DiskReservations:
         own_id = self._node().settings.id
         try:
             if member.id == own_id:
-                return DiskReservationResult(**await asyncio.wait_for(self.serve(verb, own_id), timeout_s))
+                own = await asyncio.wait_for(self.serve(verb, own_id), timeout_s)
+                return msgspec.convert(own, DiskReservationResult)
             page = await self._links.read(member, f"/stop/{verb}/{own_id}", timeout_s)
         except TimeoutError:
             return DiskReservationResult(f"it did not reply within {timeout_s:g} s")
@@ -109,7 +110,7 @@ class DiskReservations:
             )
         with contextlib.suppress(ValueError, RecursionError):
             result = msgspec.json.decode(page.json, type=DiskReservationResult)
-            return DiskReservationResult(result.obstacle[:TEXT_CHARACTERS_MAX], result.doubt[:TEXT_CHARACTERS_MAX])
+            return DiskReservationResult(result.obstacle[:TEXT_CHARACTERS_MAX], result.warning[:TEXT_CHARACTERS_MAX])
         return DiskReservationResult("its reply cannot be parsed")
 
     # --- this node ------------------------------------------------------------------------------------
@@ -119,9 +120,9 @@ class DiskReservations:
         if len(self._tasks) >= STOP_COMMANDS_MAX or (
             verb == "reserve" and len(self._expiry_timers) >= STOP_COMMANDS_MAX
         ):
-            return msgspec.structs.asdict(DiskReservationResult("too many stops are under way"))
+            return msgspec.to_builtins(DiskReservationResult("too many stops are under way"))
         work = self._reserve(by) if verb == "reserve" else self._release(by)
-        return msgspec.structs.asdict(await asyncio.shield(spawn(asyncio.get_running_loop(), work, self._tasks)))
+        return msgspec.to_builtins(await asyncio.shield(spawn(asyncio.get_running_loop(), work, self._tasks)))
 
     async def _reserve(self, by: NodeId) -> DiskReservationResult:
         async with self._lock:
