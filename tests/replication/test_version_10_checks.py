@@ -191,7 +191,7 @@ class Member:
         self.rebalancing.rings, self.audit.holders = (ring,), ring
         self.second, self.is_loading, self.services = 1000.0, False, Services()
         self.stale = stale = StaleValues(self.rebalancing, at(STARTED_S))
-        replies.Replies(self.rebalancing, stale.unchecked, stale.past, lambda: self.is_loading).offer(self.services)
+        replies.Replies(self.rebalancing, stale.unchecked, stale.past, lambda: self.is_loading).register(self.services)
         self.use(first(*ids, replicas=replicas, version=cluster_version))
         self.hold(KEY, 100)
 

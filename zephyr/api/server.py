@@ -85,7 +85,7 @@ class HttpApi:
     def serve(self, node: NodeView) -> None:
         """Handle requests for this node from now on."""
         self.commands.node = self.commands.metrics.node = node
-        self.commands.backend.offer(ReadPage, self.pages.links.serve)
+        self.commands.backend.register(ReadPage, self.pages.links.serve)
 
     def stop_accepting(self, left_s: float = inf) -> None:
         """Accept no new connections, close each open one within `left_s`, and end all event streams."""

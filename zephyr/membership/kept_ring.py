@@ -66,10 +66,10 @@ class KeptRing:
             raise ValueError("another release has written it")
         return kept
 
-    def newest(self, offered: RingRecord) -> RingRecord:
+    def newest(self, received: RingRecord) -> RingRecord:
         """Return the record to learn in place of the first one that a peer sends."""
         kept = self.record
-        return kept if kept is not None and _may_follow(kept, offered, self._settings.id) else offered
+        return kept if kept is not None and _may_follow(kept, received, self._settings.id) else received
 
     def on_adopted(self, record: RingRecord) -> list[Effect]:
         """Keep a record that this node now uses. With etcd, a file of an earlier process only becomes outdated."""

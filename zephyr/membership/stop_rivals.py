@@ -39,8 +39,8 @@ def before_switch(record: RingRecord) -> RingRecord:
     return dataclasses.replace(record, step="copy") if record.step == "switch" else record
 
 
-def uphold_own_stop(known: RingRecord, offered: RingRecord, own: Member) -> RingRecord:
-    """Return the record to learn in place of `offered`. The stop of this process may arrive first or second."""
-    older, newer = (known, offered) if known.version < offered.version else (offered, known)
+def uphold_own_stop(known: RingRecord, received: RingRecord, own: Member) -> RingRecord:
+    """Return the record to learn in place of `received`. The stop of this process may arrive first or second."""
+    older, newer = (known, received) if known.version < received.version else (received, known)
     is_own = older.full_stop is not None and older.full_stop.stops(own)
-    return uphold_stop(older, newer, own.id) if is_own else offered
+    return uphold_stop(older, newer, own.id) if is_own else received

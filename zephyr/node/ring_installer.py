@@ -67,7 +67,7 @@ class RingInstaller:
         rings = [builder.complete for builder in self._next.builders] if self._next is not None else []
         return [ring for ring in rings if ring is not None] if None not in rings else []
 
-    def offer(self, record: RingRecord | None, view: ClusterView) -> None:
+    def submit(self, record: RingRecord | None, view: ClusterView) -> None:
         """Use a view at once if it belongs to the ring in use, and otherwise when its ring is built."""
         if record is None or record is self.record:
             self._next = None

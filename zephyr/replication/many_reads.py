@@ -39,7 +39,7 @@ _ReadVersion: Final = ReadVersion
 assert READ_KEYS_MAX * SHORT_KEY_BYTES_MAX <= BATCH_BYTES_MAX
 
 
-def offer(replica: Replica, services: Services) -> None:
+def register(replica: Replica, services: Services) -> None:
     """Register the owner's side."""
     services.add(ReadKeys, partial(_serve, replica))
 

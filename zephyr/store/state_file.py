@@ -141,7 +141,7 @@ class StateWriter:
     def _add(self, part: SlotPart) -> Iterator[bytes]:
         """Add a part to the page. Each head is a part of its own, which follows its body."""
         bodies = self._store.bodies
-        if not bodies.holdings and not bodies.offered:
+        if not bodies.holdings and not bodies.staged:
             return self._add_to_page(part, b"", None)
         return self._add_with_bodies(self._with_bodies(part))
 

@@ -70,7 +70,7 @@ class Replies:
         self._past = past
         self._is_loading = is_loading
 
-    def offer(self, services: Services) -> None:
+    def register(self, services: Services) -> None:
         """Register the three operations."""
         services.add(
             CheckSavedKeys, lambda request, version, now: self._refusal(version) or self._check_saved(request, now)

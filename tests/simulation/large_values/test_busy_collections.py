@@ -258,7 +258,7 @@ def test_the_leaves_of_a_long_step_count_while_it_is_made(monkeypatch):
 
     def has_ended():
         for at, store in enumerate(stores):
-            if store.bodies.holdings[KEY].body.items(0, 50) == before.items(0, 50) and not store.bodies.offered:
+            if store.bodies.holdings[KEY].body.items(0, 50) == before.items(0, 50) and not store.bodies.staged:
                 most[at] = max(most[at], store.bodies.owed_bytes)
         return result in cluster.outcomes
 

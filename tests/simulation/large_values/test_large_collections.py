@@ -405,7 +405,7 @@ def test_a_state_file_brings_the_body_back(count, stopped, monkeypatch):
     for node in map(cluster.node, stopped):
         assert held(node) == dict([*FIELDS.items()][1:])
         assert node.coordinator.body_fetcher.snapshots_taken == node.store.memory.restored_bytes == 0
-        assert node.store.bodies.offered == {}
+        assert node.store.bodies.staged == {}
 
 
 @pytest.mark.nightly

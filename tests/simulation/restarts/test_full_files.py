@@ -127,7 +127,7 @@ def test_with_less_memory_the_coldest_collections_go_with_their_bodies():
     assert 2 < len(kept) < len(keys)
     assert kept == keys[:1] + keys[1 - len(kept) :]
     assert all(held(node, key) == FIELDS for key in kept)
-    assert (node.store.memory.restored_bytes, node.store.bodies.offered) == (0, {})
+    assert (node.store.memory.restored_bytes, node.store.bodies.staged) == (0, {})
 
 
 def test_what_thinning_leaves_out_counts_as_forgotten():

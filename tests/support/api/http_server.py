@@ -113,7 +113,7 @@ class TappedNode:
         """Have no room for change streams, which need the timers of a driver."""
         return False
 
-    def offer(self, request: type, handler: Callable[..., Any]) -> None:
+    def register(self, request: type, handler: Callable[..., Any]) -> None:
         self.core.services.add(request, handler)
 
     async def _decide_later(self, request: AnyRequest, gate: asyncio.Event | None) -> Any:

@@ -87,7 +87,7 @@ class Process:
         self.services, self.links = Services(), SimpleNamespace(routable=(), living=())
         self.queries = KeyQueries(self.coordinator.context, self.links, self.services)
         for part in self.coordinator, repair, self.queries:
-            part.offer(self.services)
+            part.register(self.services)
         self.warm_restart = SimpleNamespace(validity=StateFileValidity("none"))
         control = SimpleNamespace(
             warm_restart=self.warm_restart, swim=SimpleNamespace(is_leaving=False), etcd=object(),

@@ -111,7 +111,7 @@ class Driven(Coordinator):
             no_ring_detail=lambda: "this node has no ring yet",
         )
         self.hints, self.latencies, self.services = self.replica.hints, self.routes.latencies, Services()
-        self.offer(self.services)
+        self.register(self.services)
         self.serve = self.services.serve
 
     def begin(self, request, now: Instant) -> Outcome | Pending:

@@ -17,6 +17,6 @@ def as_if_no_owner_held_the_old_key(monkeypatch):
     def find_under_own_key(bodies, key, state):
         link, holding = bodies._revisions.latest.get(state), bodies.holdings.get(key)
         is_foreign = link is not None and (holding is None or holding.latest is not link)
-        return bodies.offered.get(state) if is_foreign else find(bodies, key, state)
+        return bodies.staged.get(state) if is_foreign else find(bodies, key, state)
 
     monkeypatch.setattr(Bodies, "find", find_under_own_key)

@@ -79,12 +79,12 @@ class RedisApi(RedisServerState):
             self.scripts.connect(node, backend, tell)
         if node.settings.cluster_listener:
             self.topology = Topology(node, tell, monotonic_s(), self.started.unix_ms)
-            backend.offer(ReportSlotMap, self.topology.receive)
+            backend.register(ReportSlotMap, self.topology.receive)
         self.masters = Masters(node, self.bound_address)
         self.listener.farewell = self._say_farewell
         names = [name.encode() for name in self.commands.settings.redis_sentinel_names]
         self.balancer = SentinelBalancer(node, tell, self.view_changed.set, names or self.masters.listed_names)
-        backend.offer(ReportReadiness, self.balancer.receive)
+        backend.register(ReportReadiness, self.balancer.receive)
 
     async def follow(self) -> None:
         """Keep the slot map current, tell Sentinel's subscribers of failures, and take the samples of INFO."""

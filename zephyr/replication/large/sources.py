@@ -55,7 +55,7 @@ class BodySource:
         self._bodies = store.bodies
         self._throttles: dict[Key, _Throttle] = {}
 
-    def offer(self, services: Services) -> None:
+    def register(self, services: Services) -> None:
         """Register the operations that copy bodies."""
         services.add(PullBody, self._serve_pull)
         services.add(PullSnapshot, self._serve_snapshot)

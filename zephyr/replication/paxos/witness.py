@@ -34,7 +34,7 @@ class Witness:
         self._started = context.replica.started
         self._first_id = version_after(self._started.unix_ms)
 
-    def offer(self, services: Services) -> None:
+    def register(self, services: Services) -> None:
         """Register the operations."""
         services.add(AcceptOffers, self.serve_accept)
         services.add(AcceptDifference, self.serve_difference)

@@ -137,7 +137,7 @@ class SavedPages:
         """Hold the body of a large collection. Only a head can make it a key's value."""
         if state not in self._bodies:
             self._bodies[state] = body.entries.size_bytes
-            self._store.bodies.offer_saved(state, body)
+            self._store.bodies.stage_saved(state, body)
             self._headless.append(state)
             self._memory.count_restored(body.entries.size_bytes)
 

@@ -69,7 +69,7 @@ class Bodies:
         """Memory beyond what is charged to heads. It is negative if a shared body is charged twice."""
         self.owed_bytes = 0
         """Memory for which the store may evict in slices: it is not in use yet, or only for a short time."""
-        self.offered: dict[bytes, Body] = {}
+        self.staged: dict[bytes, Body] = {}
         """Revision -> a body whose head may arrive soon: from a Paxos round of this node, or from its state file."""
         self.changed: dict[Key, None] = {}
         """The keys that have begun or ceased to be lacking, or may have got nearer to their bodies."""
@@ -86,7 +86,7 @@ class Bodies:
         self._builds: dict[Key, _Build] = {}
         """The long deltas. They run one after another, so that only the first has decoded changes and new leaves."""
         self._draft_bytes: dict[Key, int] = {}
-        self._offered_bytes: dict[bytes, int] = {}
+        self._staged_bytes: dict[bytes, int] = {}
 
     def find(self, key: Key, revision: bytes) -> Body | None:
         """Return the body of a revision, if it is here. A revision has the same content on any node, under any key."""
@@ -94,7 +94,7 @@ class Bodies:
         link = None if holding is None else holding.latest
         if link is None or link.revision != revision:
             link = self._revisions.kept.get(revision) or self._revisions.latest.get(revision)
-        return self.offered.get(revision) if link is None else link.body
+        return self.staged.get(revision) if link is None else link.body
 
     def arrival_bytes(self, record: bytes) -> int:
         """Return the further memory that the head of an absent key takes for a while: to log and to apply its delta."""
@@ -114,13 +114,13 @@ class Bodies:
         self._count()
 
     def count_draft(self, key: Key, size_bytes: int) -> None:
-        """Count the new leaves of a Paxos round that runs in slices. `offer` or a size of 0 ends that."""
+        """Count the new leaves of a Paxos round that runs in slices. `stage` or a size of 0 ends that."""
         self._new_bytes += size_bytes - self._draft_bytes.pop(key, 0)
         if size_bytes:
             self._draft_bytes[key] = size_bytes
         self._count()
 
-    def offer(self, key: Key, revision: bytes, body: Body, replaced_bytes: int) -> None:
+    def stage(self, key: Key, revision: bytes, body: Body, replaced_bytes: int) -> None:
         """Keep the body that a Paxos round has made, for this node's replica and for the owners that cannot make it.
 
         `replaced_bytes` is the memory of the parts of the key's latest body that the round has rewritten.
@@ -132,25 +132,25 @@ class Bodies:
             size_bytes = min(size_bytes, replaced_bytes + max(0, size_bytes - holding.latest.body.entries.size_bytes))
         elif holding is not None and holding.latest is not None:
             size_bytes = unshared_bytes(body.entries, holding.latest.body.entries)
-        self.offered[revision], self._offered_bytes[revision] = body, size_bytes
+        self.staged[revision], self._staged_bytes[revision] = body, size_bytes
         self._new_bytes += size_bytes - self._draft_bytes.pop(key, 0)
         self._count()
 
     def withdraw(self, revision: bytes) -> None:
-        """End an offer. The body stays for an owner that is still fetching it."""
-        body = self.offered.pop(revision, None)
-        if body is not None and revision in self._offered_bytes:
-            self._new_bytes -= self._offered_bytes.pop(revision)
+        """Unstage a body. The body stays for an owner that is still fetching it."""
+        body = self.staged.pop(revision, None)
+        if body is not None and revision in self._staged_bytes:
+            self._new_bytes -= self._staged_bytes.pop(revision)
             self._revisions.end(RevisionLink(revision, body))
             self._count()
 
-    def offer_saved(self, revision: bytes, body: Body) -> None:
+    def stage_saved(self, revision: bytes, body: Body) -> None:
         """Keep a body from the state file for its head. The caller counts its memory."""
-        self.offered[revision] = body
+        self.staged[revision] = body
 
     def withdraw_saved(self, revision: bytes) -> Body | None:
-        """End such an offer, and return its body if it was still on offer."""
-        return self.offered.pop(revision, None)
+        """Unstage such a body, and return it if it was still staged."""
+        return self.staged.pop(revision, None)
 
     def await_lacking(self) -> None:
         """Note the revisions that are missing now. A busy key may never be complete, but it does reach these."""
@@ -321,7 +321,7 @@ class Bodies:
         self._end_build(key)
         if holding.latest is None or holding.latest.revision != revision:
             holding.latest = self._revisions.succeed(holding.latest, revision, body)
-        self._new_bytes -= self._offered_bytes.pop(revision, 0)
+        self._new_bytes -= self._staged_bytes.pop(revision, 0)
         if self.loans.bytes_used and (loan := self.loans.of(body)) is not None:
             self.loans.close(loan)
         if revision == holding.wanted:
@@ -447,7 +447,7 @@ class Bodies:
         assert self._backlogs.bytes_used == sum(
             len(delta) + KEPT_BYTES for lack in lacks for delta in lack.backlog.values()
         )
-        new_bytes = sum(self._draft_bytes.values()) + sum(self._offered_bytes.values())
+        new_bytes = sum(self._draft_bytes.values()) + sum(self._staged_bytes.values())
         new_bytes += sum(build.size_bytes for build in self._builds.values())
         assert self._new_bytes == new_bytes + sum(max(0, -lack.owed_bytes) for lack in lacks)
         self._revisions.check_invariants()
