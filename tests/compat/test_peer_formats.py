@@ -70,9 +70,9 @@ HEAD = pack_record(BALLOT, STEP, extensions=head_extensions(ValueType.HASH), ori
 RANKED = empty_body(is_ranked=True).changed({b"member": bytes(8)})
 CUT = delta_of(VERSION, BALLOT, [pack_pair(b"member", bytes(8)), pack_cut(1, 70_000, Span(b"a", b"bc"))], RANKED)
 LOSS = pack_reports([LossReport(NOW_MS, NOW_MS + 5, ("n2", "n3"), 0b1110, 0b0110, 0b0010)])
-OFFER_ID = bytes(range(16, 32))
+FORWARD_ID = bytes(range(16, 32))
 RECEIPT = pack_outcome(Outcome(version=VERSION, existed=True, replies=[1]), 100)
-ACCEPTED = OFFER_ID + len(RECEIPT).to_bytes(2) + RECEIPT
+ACCEPTED = FORWARD_ID + len(RECEIPT).to_bytes(2) + RECEIPT
 LONG_LINE = VERSION + b"\x8f\xff\x08\x00" + b"k" * 2048
 PAYLOAD = at_once(dump(Draft(UnpackedEntry(b"v"), 0, 1)))
 TYPED = [RESTORE_TYPED, KEY, b"%d" % EXPIRY_MS, PAYLOAD, b"absttl", b"replace", b"text/html"]
@@ -251,18 +251,21 @@ CASES = {
     "loss reports": (op.LossReports(LOSS), op.LossReports(b"")),
     "offer of a confirmation": (
         op.ForwardUpdate(
-            b"k", "confirm", (), b"", b"", None, 0, None, 9, VERSION, offer_id=OFFER_ID, witnesses=("n2",)
+            b"k", "confirm", (), b"", b"", None, 0, None, 9, VERSION, forward_id=FORWARD_ID, witnesses=("n2",)
         ),
         op.UpdateOutcome("unavailable", "refused", None, b"", False, 0, 0, (), signal=Signal.FENCED.value),
     ),
-    "accept": (op.AcceptOffers(b"k", VERSION + b"\0v", b"", b"", ACCEPTED), op.Written(True, True, VERSION, NOW_MS)),
+    "accept": (
+        op.AcceptWithReceipts(b"k", VERSION + b"\0v", b"", b"", ACCEPTED),
+        op.Written(True, True, VERSION, NOW_MS),
+    ),
     "fenced fast accept": (
-        op.AcceptOffers(b"k", VERSION + b"\0v", VERSION, bytes(16), ACCEPTED),
-        op.Refusal(Status.FENCED, (OFFER_ID,)),
+        op.AcceptWithReceipts(b"k", VERSION + b"\0v", VERSION, bytes(16), ACCEPTED),
+        op.Refusal(Status.FENCED, (FORWARD_ID,)),
     ),
     "abstention": (op.ReadVersion(b"k", VERSION), op.Refusal(Status.ABSTAINS)),
-    "fence": (op.Fence(OFFER_ID), op.FenceReply(is_fenced=True)),
-    "receipt": (op.Fence(OFFER_ID), op.FenceReply(RECEIPT, VERSION, bytes(range(16)))),
+    "fence": (op.Fence(FORWARD_ID), op.FenceReply(is_fenced=True)),
+    "receipt": (op.Fence(FORWARD_ID), op.FenceReply(RECEIPT, VERSION, bytes(range(16)))),
     "change of a long key": (
         op.AskChanges(1_700_000_000_000, 7),
         op.Changes(1_700_000_000_000, 8, LONG_LINE, False, True, bytes(range(16)), True, 3, False),

@@ -13,7 +13,7 @@ from zephyr.protocol.model import NO_RING, Failure, Outcome, UpdateRequest
 from zephyr.protocol.operations import OK, Fence, Refusal
 from zephyr.protocol.requests import Signal
 from zephyr.replication.jobs import refused
-from zephyr.replication.paxos.offered import REFUSED_OFFERS_MAX
+from zephyr.replication.paxos.forwarded_update import REFUSED_FORWARDS_MAX
 from zephyr.store.record import pack_record
 from zephyr.updates.codec import encode_outcome, pack_outcome
 
@@ -55,7 +55,7 @@ def offering(*before, **changes):
 def taken_over(second, third):
     peers = offering()
     peers.feed(Silence("n4", "n1"))
-    assert peers.asked["n2"] == peers.asked["n3"] == Fence(peers.asked["n1"].offer_id)
+    assert peers.asked["n2"] == peers.asked["n3"] == Fence(peers.asked["n1"].forward_id)
     peers.answer("n2", second)
     peers.answer("n3", third)
     return peers
@@ -115,12 +115,12 @@ def test_the_proposers_reply_counts_after_an_undecided_takeover():
 
 def test_the_reply_to_a_withdrawn_offer_is_not_taken_for_that_of_the_next():
     peers = offering()
-    first_id = peers.asked["n1"].offer_id
+    first_id = peers.asked["n1"].forward_id
     peers.feed(Silence("n4", "n1"))
     peers.node.context.silence.note_reply("n1", instant(peers.now_s))
     peers.answer("n2", FENCED)
     peers.answer("n3", FENCED)
-    assert peers.asked["n1"].offer_id > first_id
+    assert peers.asked["n1"].forward_id > first_id
     peers.answer("n1", encode_outcome(refused("too many", Failure.OVERLOADED)), at=0)
     assert not peers.ended
     peers.answer("n1", encode_outcome(ELEVEN))
@@ -156,10 +156,10 @@ def test_an_offer_to_a_dead_owner_is_taken_over():
 
 def test_an_offer_that_horizons_refuse_gets_a_new_id_and_at_last_none():
     peers, ids = offering(), set()
-    for _ in range(REFUSED_OFFERS_MAX):
-        ids.add(peers.asked["n1"].offer_id)
+    for _ in range(REFUSED_FORWARDS_MAX):
+        ids.add(peers.asked["n1"].forward_id)
         peers.answer("n1", encode_outcome(refused("fenced", signal=Signal.FENCED)))
-    assert (len(ids - {b""}), peers.asked["n1"].offer_id) == (REFUSED_OFFERS_MAX, b"")
+    assert (len(ids - {b""}), peers.asked["n1"].forward_id) == (REFUSED_FORWARDS_MAX, b"")
     peers.answer("n1", LOST)
     assert (outcomes(peers), peers.asked) == ([("info",)], {})
 
@@ -169,7 +169,7 @@ def test_without_majorities_or_a_spare_owner_there_is_no_id_and_no_quick_bypass(
     peers = ScriptedPeers("n4")
     peers.feed(Silence("n4", "n1"))
     peers.feed(Increment(quorum))
-    assert {peer: call.offer_id for peer, call in peers.asked.items()} == {"n1": b""}
+    assert {peer: call.forward_id for peer, call in peers.asked.items()} == {"n1": b""}
 
 
 def test_a_silence_bypasses_an_owner_only_among_three():

@@ -8,9 +8,9 @@ from tests.support.scripted_peers import FIRST_ID, SECOND_ID, ScriptedPeers, bal
 from zephyr.chaos.explore.cases import LARGE_STARTS
 from zephyr.chaos.explore.nodes import BEGIN_S, KEY, RING_VERSION, SETTINGS, News, instant
 from zephyr.protocol.model import NO_RING
-from zephyr.protocol.operations import AcceptOffers, Fence, ReadRecord, Refusal, WriteRecord
+from zephyr.protocol.operations import AcceptWithReceipts, Fence, ReadRecord, Refusal, WriteRecord
 from zephyr.protocol.peer import Status
-from zephyr.replication.paxos.offers import ID_BYTES, SERIES_AT, OfferIds
+from zephyr.replication.paxos.forward_ids import ID_BYTES, SERIES_AT, ForwardIds
 from zephyr.replication.paxos.queue import QUEUED_UPDATES_MAX
 from zephyr.replication.paxos.receipts import FENCED, SERIES_MAX, ReceiptTable
 from zephyr.resources.ledger import MemoryLedger
@@ -20,12 +20,12 @@ NOW, LATER = instant(BEGIN_S), instant(BEGIN_S + 60)
 BALLOT = ballot_at(0)
 RECORD = pack_record(BALLOT, b"11")
 RECEIPT = FIRST_ID + b"\0\5reply"
-ACCEPT = AcceptOffers(KEY, RECORD, b"", b"", RECEIPT)
+ACCEPT = AcceptWithReceipts(KEY, RECORD, b"", b"", RECEIPT)
 VOTE = (b"reply", BALLOT, RING_VERSION)
 
 
-def fence(peers, offer_id=FIRST_ID):
-    said = peers.call(Fence(offer_id))
+def fence(peers, forward_id=FIRST_ID):
+    said = peers.call(Fence(forward_id))
     return "fenced" if said.is_fenced else (said.reply, said.ballot, said.voted_by) if said.ballot else "cannot tell"
 
 
@@ -46,7 +46,7 @@ def test_no_order_of_accepts_fences_and_forgetting_both_accepts_and_fences_an_of
 def test_one_fenced_offer_refuses_its_whole_batch_without_a_promise_or_a_receipt():
     peers = ScriptedPeers("n2")
     assert fence(peers, SECOND_ID) == "fenced"
-    batch = AcceptOffers(KEY, RECORD, peers.record[:VERSION_BYTES], VERSION_ZERO, RECEIPT + SECOND_ID + b"\0\0")
+    batch = AcceptWithReceipts(KEY, RECORD, peers.record[:VERSION_BYTES], VERSION_ZERO, RECEIPT + SECOND_ID + b"\0\0")
     assert peers.call(batch) == Refusal(Status.FENCED, (SECOND_ID,))
     assert peers.call(WriteRecord(KEY, pack_record(write_at(-1), b"7"))).applied
     assert fence(peers) == "fenced"
@@ -65,7 +65,7 @@ def test_an_offer_that_is_accepted_again_has_its_latest_receipt(pause_s):
     peers, higher = ScriptedPeers("n2"), ballot_at(5)
     assert peers.call(ACCEPT).applied
     peers.wait(pause_s)
-    assert peers.call(AcceptOffers(KEY, pack_record(higher, b"12"), b"", b"", FIRST_ID + b"\0\5later")).applied
+    assert peers.call(AcceptWithReceipts(KEY, pack_record(higher, b"12"), b"", b"", FIRST_ID + b"\0\5later")).applied
     assert fence(peers) == (b"later", higher, RING_VERSION)
 
 
@@ -82,13 +82,15 @@ def test_a_newer_plain_write_leaves_a_vote_and_a_newer_promise_nothing():
 
 def test_a_fast_accept_on_another_base_leaves_nothing():
     peers = ScriptedPeers("n2")
-    assert peers.call(AcceptOffers(KEY, RECORD, b"", VERSION_ZERO, RECEIPT)) == Refusal(Status.OTHER_BASE)
+    assert peers.call(AcceptWithReceipts(KEY, RECORD, b"", VERSION_ZERO, RECEIPT)) == Refusal(Status.OTHER_BASE)
     assert (peers.value, fence(peers)) == (b"10", "fenced")
 
 
 def test_a_head_without_its_body_leaves_a_receipt_that_is_no_vote():
     peers, head = ScriptedPeers("n2", "large, n2 missed two deltas"), LARGE_STARTS["large"][0].record
-    assert peers.call(AcceptOffers(KEY, BALLOT + head[VERSION_BYTES:], b"", b"", RECEIPT)) == Refusal(Status.NO_BODY)
+    assert peers.call(AcceptWithReceipts(KEY, BALLOT + head[VERSION_BYTES:], b"", b"", RECEIPT)) == Refusal(
+        Status.NO_BODY
+    )
     assert fence(peers) == (b"reply", BALLOT, NO_RING)
 
 
@@ -97,7 +99,7 @@ def test_a_new_process_neither_fences_nor_accepts_an_offer_from_before_its_start
     peers.wait(60)
     assert fence(peers) == "cannot tell"
     assert peers.call(ACCEPT) == Refusal(Status.FENCED, (FIRST_ID,))
-    assert fence(peers, OfferIds("n4").next(instant(BEGIN_S, 2))) == "fenced"
+    assert fence(peers, ForwardIds("n4").next(instant(BEGIN_S, 2))) == "fenced"
 
 
 def test_a_clock_that_was_far_ahead_at_the_start_refuses_no_offer_once_it_is_right():
@@ -108,8 +110,8 @@ def test_a_clock_that_was_far_ahead_at_the_start_refuses_no_offer_once_it_is_rig
 def test_malformed_requests_change_nothing():
     peers = ScriptedPeers("n2")
     packed = [RECEIPT[:cut] for cut in range(1, len(RECEIPT))] + [RECEIPT + b"x", RECEIPT * (QUEUED_UPDATES_MAX + 1)]
-    requests = [AcceptOffers(KEY, RECORD, b"", b"", receipts) for receipts in packed]
-    requests += [AcceptOffers(KEY, b"x", b"", mark, RECEIPT) for mark in (b"", b"x")]
+    requests = [AcceptWithReceipts(KEY, RECORD, b"", b"", receipts) for receipts in packed]
+    requests += [AcceptWithReceipts(KEY, b"x", b"", mark, RECEIPT) for mark in (b"", b"x")]
     requests += [kind(bytes(size)) for kind in (Fence, offer) for size in (1, ID_BYTES - 1, ID_BYTES + 1)]
     for request in requests:
         reply = peers.call(request)
@@ -129,11 +131,11 @@ def new_table():
 def test_ids_rise_within_a_series_and_each_node_and_process_has_its_own():
     assert FIRST_ID < SECOND_ID
     assert FIRST_ID[SERIES_AT:] == SECOND_ID[SERIES_AT:]
-    assert len({FIRST_ID, OfferIds("n5").next(NOW), OfferIds("n4").next(instant(BEGIN_S + 1, -1000))}) == 3
+    assert len({FIRST_ID, ForwardIds("n5").next(NOW), ForwardIds("n4").next(instant(BEGIN_S + 1, -1000))}) == 3
 
 
 def test_after_a_clock_is_set_back_ids_have_its_time_and_a_new_horizon():
-    ids, (table, _) = OfferIds("n4"), new_table()
+    ids, (table, _) = ForwardIds("n4"), new_table()
     before = ids.next(NOW)
     table.fence(ids.next(LATER), NOW)
     table.poll(LATER)
@@ -146,9 +148,9 @@ def test_after_a_clock_is_set_back_ids_have_its_time_and_a_new_horizon():
 
 def test_a_horizon_never_goes_back_and_forgotten_receipts_refuse_nothing():
     table, _ = new_table()
-    table.fence(OfferIds("n5").next(LATER), NOW)
-    for offer_id in (SECOND_ID, FIRST_ID):
-        table.add(offer_id, b"receipt", NOW)
+    table.fence(ForwardIds("n5").next(LATER), NOW)
+    for forward_id in (SECOND_ID, FIRST_ID):
+        table.add(forward_id, b"receipt", NOW)
     table.poll(LATER)
     assert table.may_be_forgotten(SECOND_ID)
     assert not table.may_be_fenced(FIRST_ID)
@@ -163,34 +165,34 @@ def test_a_lower_fence_hides_no_higher_one():
 
 def test_too_many_series_share_the_horizon_of_the_oldest():
     table, _ = new_table()
-    ids = [OfferIds("n4").next(instant(BEGIN_S, at)) for at in range(SERIES_MAX + 5)]
-    for offer_id in ids:
-        table.fence(offer_id, NOW)
+    ids = [ForwardIds("n4").next(instant(BEGIN_S, at)) for at in range(SERIES_MAX + 5)]
+    for forward_id in ids:
+        table.fence(forward_id, NOW)
     table.poll(LATER)
-    assert all(table.may_be_fenced(offer_id) and table.may_be_forgotten(offer_id) for offer_id in ids)
-    assert [table.may_be_fenced(OfferIds("n5").next(instant(BEGIN_S, at))) for at in (3, 5)] == [True, False]
+    assert all(table.may_be_fenced(forward_id) and table.may_be_forgotten(forward_id) for forward_id in ids)
+    assert [table.may_be_fenced(ForwardIds("n5").next(instant(BEGIN_S, at))) for at in (3, 5)] == [True, False]
 
 
 @pytest.mark.parametrize("name", ["responses", "work", "peers"])
 def test_other_buffers_that_overdraw_the_total_displace_no_receipt_and_no_fence(name):
-    ledger, ids = MemoryLedger(SETTINGS), OfferIds("n4")
+    ledger, ids = MemoryLedger(SETTINGS), ForwardIds("n4")
     table = ReceiptTable(ledger.accounts["receipts"], SETTINGS.request_timeout)
     before, fenced, during = [ids.next(NOW) for _ in range(3)]
     table.add(before, b"first", NOW)
     ledger.accounts[name].add(2 * ledger.total.bytes_max)
     table.fence(fenced, NOW)
     table.add(during, b"second", NOW)
-    assert [table.get(offer_id) for offer_id in (before, fenced, during)] == [b"first", FENCED, b"second"]
+    assert [table.get(forward_id) for forward_id in (before, fenced, during)] == [b"first", FENCED, b"second"]
 
 
 def test_the_oldest_receipts_give_way_and_all_memory_returns():
-    ids, (table, account) = OfferIds("n4"), new_table()
+    ids, (table, account) = ForwardIds("n4"), new_table()
     kept, entry = [ids.next(NOW) for _ in range(100)], bytes(account.bytes_max // 50)
-    for offer_id in kept:
-        table.add(offer_id, entry, NOW)
+    for forward_id in kept:
+        table.add(forward_id, entry, NOW)
         assert 0 < account.used_bytes <= account.bytes_max
     table.poll(instant(BEGIN_S + SETTINGS.request_timeout))
-    assert all(table.get(offer_id) for offer_id in kept[-40:])
-    assert all(table.may_be_forgotten(offer_id) == (table.get(offer_id) is None) for offer_id in kept)
+    assert all(table.get(forward_id) for forward_id in kept[-40:])
+    assert all(table.may_be_forgotten(forward_id) == (table.get(forward_id) is None) for forward_id in kept)
     table.poll(LATER)
     assert account.used_bytes == 0

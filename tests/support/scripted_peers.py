@@ -8,12 +8,12 @@ from zephyr.chaos.explore.cases import parse_case
 from zephyr.chaos.explore.nodes import BEGIN_S, KEY, SLOT, Memo, Shell, instant
 from zephyr.protocol.model import UNANSWERED, UpdateRequest
 from zephyr.protocol.operations import OK, OPERATIONS, Refusal, call_of
-from zephyr.replication.paxos.offers import OfferIds
+from zephyr.replication.paxos.forward_ids import ForwardIds
 from zephyr.store.record import HybridLogicalClock, record_value
 from zephyr.updates.codec import encode_update
 
 LOST = Refusal(UNANSWERED, ("the connection is closed",))
-_IDS = OfferIds("n4")
+_IDS = ForwardIds("n4")
 FIRST_ID, SECOND_ID = _IDS.next(instant(BEGIN_S)), _IDS.next(instant(BEGIN_S))
 
 
@@ -27,10 +27,10 @@ def write_at(offset_ms):
     return HybridLogicalClock("n0").stamp(instant(BEGIN_S, offset_ms).unix_ms)
 
 
-def offer(offer_id=FIRST_ID, witnesses=("n2", "n3"), kind="increment", **fields):
+def offer(forward_id=FIRST_ID, witnesses=("n2", "n3"), kind="increment", **fields):
     """Return a forwarded update."""
     message = encode_update(UpdateRequest(KEY, kind, **{"step": 1} | fields), 2.0)
-    message.offer_id, message.witnesses = offer_id, witnesses
+    message.forward_id, message.witnesses = forward_id, witnesses
     return message
 
 

@@ -28,7 +28,7 @@ def test_during_a_long_update_a_stalled_owner_keeps_that_key_and_loses_the_other
     behind = client.cluster.submit(client.outsider, block([b"hincrby", KEY, b"sum", b"1"]))
     assert increment_s(client, client.outsider, other) < 0.3
     assert (client.end_of(long), client.end_of(behind)) == ([len(MORE)], [1])
-    assert client.updates(client.outsider).offers.takeovers == {"withdrawn": 1}
+    assert client.updates(client.outsider).forwards.takeovers == {"withdrawn": 1}
 
 
 def test_after_the_reply_every_coordinator_leaves_a_hung_owner_at_once(client):
@@ -55,7 +55,7 @@ def test_the_reply_to_one_long_update_does_not_expose_another(client):
     assert not client.cluster.has_ended(second)
     client.cluster.pause(client.first, STALL_S)
     assert client.end_of(second) == [len(longer)]
-    assert not client.updates(client.outsider).offers.takeovers
+    assert not client.updates(client.outsider).forwards.takeovers
 
 
 @pytest.mark.nightly
@@ -63,5 +63,5 @@ def test_a_long_update_does_not_wait_for_ever_for_a_hung_owner(client):
     long = client.begin_long(client.outsider, hset(MORE))
     client.cluster.stop(client.first)
     client.cluster.wait(2.5)
-    assert client.updates(client.outsider).offers.takeovers == {"withdrawn": 1}
+    assert client.updates(client.outsider).forwards.takeovers == {"withdrawn": 1}
     assert client.end_of(long) == [len(MORE)]

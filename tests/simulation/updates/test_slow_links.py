@@ -43,7 +43,7 @@ def test_long_updates_are_not_taken_from_a_healthy_owner(links, bytes_per_s, cou
     client = warm_client()
     client.cluster.limit_links(bytes_per_s, partial(QUEUES[links], client.outsider))
     store(client, 1_000_000, count)
-    assert not client.updates(client.outsider).offers.takeovers
+    assert not client.updates(client.outsider).forwards.takeovers
 
 
 @pytest.mark.nightly(but=["all uplinks"])
@@ -52,7 +52,7 @@ def test_an_update_that_needs_most_of_its_time_for_its_transfers_is_not_taken_ov
     client = warm_client()
     client.cluster.limit_links(2e6, partial(QUEUES[links], client.outsider))
     assert store(client, 1_000_000) > 0.5
-    assert not client.updates(client.outsider).offers.takeovers
+    assert not client.updates(client.outsider).forwards.takeovers
 
 
 @pytest.mark.nightly(but=["outsider"])
@@ -61,7 +61,7 @@ def test_a_short_command_that_makes_a_large_value_is_not_taken_over(entry):
     client = warm_client(compression="off")
     client.cluster.limit_links(1.5e6)
     assert client.cluster.ask(getattr(client, entry), block(INFLATING)).replies == [1_000_000]
-    assert not client.updates(getattr(client, entry)).offers.takeovers
+    assert not client.updates(getattr(client, entry)).forwards.takeovers
 
 
 def test_an_update_behind_a_large_plain_write_is_not_taken_over():
@@ -70,7 +70,7 @@ def test_an_update_behind_a_large_plain_write_is_not_taken_over():
     client.cluster.submit(client.outsider, WriteRequest(b"other", incompressible(400_000)))
     client.cluster.wait(0.001)
     assert store(client, 10) > 0.3
-    assert not client.updates(client.outsider).offers.takeovers
+    assert not client.updates(client.outsider).forwards.takeovers
 
 
 def test_without_datagrams_an_update_on_a_slow_link_is_taken_over_only_once():
@@ -78,7 +78,7 @@ def test_without_datagrams_an_update_on_a_slow_link_is_taken_over_only_once():
     client.cluster.udp_blocked[client.first] = True
     client.cluster.limit_links(3e5, lambda *ends: ends)
     store(client, 100_000)
-    assert client.updates(client.outsider).offers.takeovers == {"withdrawn": 1}
+    assert client.updates(client.outsider).forwards.takeovers == {"withdrawn": 1}
 
 
 @pytest.mark.parametrize(("size_bytes", "limit_s"), [(100, 0.2), (1_000_000, 0.7)])

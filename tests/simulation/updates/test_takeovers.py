@@ -13,7 +13,7 @@ HANG_OF_FIRST_OWNER = 3
 
 
 def takeovers(client):
-    return dict(client.updates(client.outsider).offers.takeovers)
+    return dict(client.updates(client.outsider).forwards.takeovers)
 
 
 def seconds_of(client, request):

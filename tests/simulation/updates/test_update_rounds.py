@@ -340,7 +340,7 @@ CHOOSE_OWNER, RETRY = Update.choose_owner, states._retry
 
 
 def forward_back(update, now):
-    update.offered_by_ring = b""
+    update.forwarded_by_ring = b""
     return CHOOSE_OWNER(update, now)
 
 
@@ -373,7 +373,7 @@ MUTANTS = {
     ),
     "a put gives in to updates": (writes, "version_is_of_update", lambda _: False, test_a_put_outlasts_many_rounds),
     "an unknown update is offered again": (
-        Update, "lose_offer", lambda update, _owner, _unknown, now: update.start(now),
+        Update, "lose_forward", lambda update, _owner, _unknown, now: update.start(now),
         lambda: test_an_update_whose_answer_is_lost_is_not_offered_again(None, None),
     ),
     "a declined update fails": (

@@ -78,7 +78,7 @@ class _Player:
         return " ".join(title + shown)
 
 
-_OPAQUE = ("unix_ms", "offer_id", "receipts", "reply", "voted_by", "difference")
+_OPAQUE = ("unix_ms", "forward_id", "receipts", "reply", "voted_by", "difference")
 _UNSHOWN = (KEY, VERSION_ZERO, b"", "", (), None)
 _SHOWN_BYTES_MAX = 40
 

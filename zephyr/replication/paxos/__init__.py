@@ -5,7 +5,7 @@ a batch of updates, and plain writes change the same keys without Paxos. Start w
 `zephyr.replication.replica`.
 
     dispatch       chooses the owner that runs an update: the first one that is reachable and not bypassed
-    bypass         decides which owners are passed over, and which offers can be taken back
+    bypass         decides which owners are passed over, and which forwards can be taken back
     forwarding     sends updates to that owner
     delegation     sends them on to a later owner, if the chosen one has no room for their large collection
     outliers       detects the owners that are alive but unfit to run updates
@@ -26,8 +26,8 @@ a batch of updates, and plain writes change the same keys without Paxos. Start w
 These let a coordinator take an update from a silent owner. Start with `takeover`.
 
     abstention     keeps a proposer's own vote, so that rival rounds leave nothing in doubt
-    offers         has the formats of an offer's id, and of the receipts in an accept
-    offered        follows an offer at its coordinator
+    forwards         has the formats of a forward's id, and of the receipts in an accept
+    offered        follows a forward at its coordinator
     witness        serves accepts with receipts, and fences
     receipts       is the witness's bounded table
     takeover       asks the witnesses, and decides

@@ -34,9 +34,9 @@ class Proposal:
         self.is_unconfirmed = False
         """Whether it is unknown if any quorum had the base. The record may then have missed an acknowledged write."""
         self.needs_receipts = False
-        """Whether it has offers, and no witness has acknowledged it. Each accept then carries their receipts."""
+        """Whether it has forwards, and no witness has acknowledged it. Each accept then carries their receipts."""
         self.has_witness = False
-        """Whether a witness has those receipts all the same. Otherwise the offers may have run elsewhere."""
+        """Whether a witness has those receipts all the same. Otherwise the forwards may have run elsewhere."""
 
     def add_ballot(self, ballot: Version) -> None:
         """Get ready for a write under this ballot. The record has the first one already."""

@@ -1,6 +1,6 @@
-"""What a witness remembers of recent offers, in bounded memory.
+"""What a witness remembers of recent forwards, in bounded memory.
 
-    the offer's id       an accept with it   a fence of it
+    the forward's id       an accept with it   a fence of it
     has a receipt        is served           returns the receipt
     is fenced            is refused          holds
     is unknown           is served           holds from now on
@@ -8,18 +8,18 @@
     may have been fenced is refused          cannot tell
 
 Forgetting moves the *horizon* of the id's series, below which the last two rows apply. So a coordinator whose clock is
-ahead does not disturb the offers of another. Flushes, eviction and ring changes do not touch this table.
+ahead does not disturb the forwards of another. Flushes, eviction and ring changes do not touch this table.
 """
 
 from math import inf
 from typing import Final
 
 from zephyr.protocol.model import Instant
-from zephyr.replication.paxos.offers import SERIES_AT
+from zephyr.replication.paxos.forward_ids import SERIES_AT
 from zephyr.resources.ledger import MemoryAccount
 
 FENCED: Final = b""
-"""The entry of a fenced offer."""
+"""The entry of a fenced forward."""
 ENTRY_BYTES: Final = 160
 """Memory of an entry without its content: the id, two objects, and a place in a dictionary."""
 BUCKETS: Final = 8
@@ -43,20 +43,20 @@ class _Horizon:
         self._of_all = b""
         """The highest id of the series that were forgotten themselves."""
 
-    def covers(self, offer_id: bytes) -> bool:
-        return offer_id <= self._of_all or offer_id <= self._by_series.get(offer_id[SERIES_AT:], b"")
+    def covers(self, forward_id: bytes) -> bool:
+        return forward_id <= self._of_all or forward_id <= self._by_series.get(forward_id[SERIES_AT:], b"")
 
-    def add(self, offer_id: bytes) -> None:
-        by_series, series = self._by_series, offer_id[SERIES_AT:]
-        if offer_id > by_series.get(series, b""):
-            by_series[series] = offer_id
+    def add(self, forward_id: bytes) -> None:
+        by_series, series = self._by_series, forward_id[SERIES_AT:]
+        if forward_id > by_series.get(series, b""):
+            by_series[series] = forward_id
             if len(by_series) > SERIES_MAX:
                 oldest = min(by_series.values())
                 self._of_all = max(self._of_all, by_series.pop(oldest[SERIES_AT:]))
 
 
 class ReceiptTable:
-    """Maps the ids of offers to their receipts, or to `FENCED`. It forgets the oldest first."""
+    """Maps the ids of forwards to their receipts, or to `FENCED`. It forgets the oldest first."""
 
     def __init__(self, account: MemoryAccount, kept_s: float) -> None:
         self._account = account
@@ -67,31 +67,31 @@ class ReceiptTable:
         self._highest_fence = b""
         """Most ids are above it, and need no lookup."""
 
-    def get(self, offer_id: bytes) -> bytes | None:
-        """Return the latest entry of an offer."""
+    def get(self, forward_id: bytes) -> bytes | None:
+        """Return the latest entry of a forward."""
         for bucket in reversed(self._buckets):
-            entry = bucket.entries.get(offer_id)
+            entry = bucket.entries.get(forward_id)
             if entry is not None:
                 return entry
         return None
 
-    def may_be_forgotten(self, offer_id: bytes) -> bool:
-        """Return whether an offer without an entry may have had one."""
-        return self._forgotten.covers(offer_id)
+    def may_be_forgotten(self, forward_id: bytes) -> bool:
+        """Return whether a forward without an entry may have had one."""
+        return self._forgotten.covers(forward_id)
 
-    def may_be_fenced(self, offer_id: bytes) -> bool:
-        """Return whether an offer is fenced, or may have been."""
-        if offer_id > self._highest_fence:
+    def may_be_fenced(self, forward_id: bytes) -> bool:
+        """Return whether a forward is fenced, or may have been."""
+        if forward_id > self._highest_fence:
             return False
-        entry = self.get(offer_id)
-        return self._forgotten_fences.covers(offer_id) if entry is None else entry == FENCED
+        entry = self.get(forward_id)
+        return self._forgotten_fences.covers(forward_id) if entry is None else entry == FENCED
 
-    def fence(self, offer_id: bytes, now: Instant) -> None:
-        """Fence an offer that has never had an entry."""
-        self._highest_fence = max(self._highest_fence, offer_id)
-        self.add(offer_id, FENCED, now)
+    def fence(self, forward_id: bytes, now: Instant) -> None:
+        """Fence a forward that has never had an entry."""
+        self._highest_fence = max(self._highest_fence, forward_id)
+        self.add(forward_id, FENCED, now)
 
-    def add(self, offer_id: bytes, entry: bytes, now: Instant) -> None:
+    def add(self, forward_id: bytes, entry: bytes, now: Instant) -> None:
         """Keep an entry. There is always room, because older ones give way at the account's ceiling.
 
         The ledger's total does not count. Other buffers may overdraw it by far more than this table could give back.
@@ -104,7 +104,7 @@ class ReceiptTable:
         ):
             buckets.append(_Bucket(now.monotonic_s + self._kept_s / BUCKETS))
         bucket, size_bytes = buckets[-1], ENTRY_BYTES + len(entry)
-        bucket.entries[offer_id] = entry
+        bucket.entries[forward_id] = entry
         bucket.size_bytes += size_bytes
         account.add(size_bytes)
         while buckets and account.used_bytes > account.bytes_max:
@@ -122,7 +122,7 @@ class ReceiptTable:
     def _forget_oldest(self) -> None:
         bucket = self._buckets.pop(0)
         self._account.add(-bucket.size_bytes)
-        for offer_id, entry in bucket.entries.items():
-            self._forgotten.add(offer_id)
+        for forward_id, entry in bucket.entries.items():
+            self._forgotten.add(forward_id)
             if entry == FENCED:
-                self._forgotten_fences.add(offer_id)
+                self._forgotten_fences.add(forward_id)

@@ -1,7 +1,7 @@
-"""Takeover: a coordinator asks the witnesses what has become of an offer whose proposer is silent or gone.
+"""Takeover: a coordinator asks the witnesses what has become of a forward whose proposer is silent or gone.
 
     the witnesses                                      the update          and the takeover
-    have all fenced it                                 has had no effect   ends as `withdrawn`: it is offered again
+    have all fenced it                                 has had no effect   ends as `withdrawn`: it is forwarded again
     are a write quorum of votes for one ballot         was applied         ends as `chosen`, with the reply
     have any other receipt                             may be applied      is `confirming` the highest ballot
     have none, and one is silent or has forgotten      may be applied      waits, or ends as `no-fence_reply`
@@ -17,7 +17,7 @@ from typing import Any
 from zephyr.protocol.model import NO_RING, Instant, NodeId, Outcome, ReadRequest, UpdateRequest
 from zephyr.protocol.operations import Fence, FenceReply, Message, Refusal, UpdateOutcome, call_of
 from zephyr.replication.jobs import QuorumJob
-from zephyr.replication.paxos.offers import ID_BYTES
+from zephyr.replication.paxos.forward_ids import ID_BYTES
 from zephyr.replication.paxos.queue import QueuedUpdate
 from zephyr.replication.paxos.transitions import TAKEOVER_TRANSITIONS, TakeoverName
 from zephyr.replication.paxos.witness import Witness
@@ -25,7 +25,7 @@ from zephyr.updates.codec import unpack_outcome
 
 
 class Takeover(QuorumJob[ReadRequest]):
-    """Decides one offer. Its `phase` and `reply` are the result, and not its outcome."""
+    """Decides one forward. Its `phase` and `reply` are the result, and not its outcome."""
 
     def __init__(
         self, update: QueuedUpdate, proposer: NodeId, witness: Witness, done: Callable[[Any, Outcome, Instant], None]
@@ -44,7 +44,7 @@ class Takeover(QuorumJob[ReadRequest]):
 
     def start(self, now: Instant) -> None:
         """Send the fence to all witnesses, whatever the ring is by now."""
-        fence = Fence(self._update.offer_id)
+        fence = Fence(self._update.forward_id)
         for witness in self._update.witnesses:
             if witness == self.context.id:
                 self.take(witness, self._witness.serve_fence(fence, NO_RING, now), now)

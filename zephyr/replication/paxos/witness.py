@@ -1,23 +1,31 @@
-"""The witness: an acceptor that keeps a receipt for each offer in an accept, and refuses the offers that are fenced.
+"""The witness: an acceptor that keeps a receipt for each forward in an accept, and refuses the forwards that are fenced.
 
-No copy of a proposal exists before a witness has its receipts. So an offer that all its witnesses have fenced has had
+No copy of a proposal exists before a witness has its receipts. So a forward that all its witnesses have fenced has had
 no effect, and never will (`zephyr.replication.paxos.takeover`).
 
 A receipt is a *vote* if the proposer may count the reply towards its quorum. An entry of the table has the ballot, the
 version of the ring under which the witness has voted or else `NO_RING`, and the reply.
 
-The table is kept only in memory. So a new process treats all offers from before its start as forgotten.
+The table is kept only in memory. So a new process treats all forwards from before its start as forgotten.
 """
 
 from typing import Final
 
 from zephyr.protocol.calls import Services
 from zephyr.protocol.model import NO_RING, Instant, RingVersion, Version
-from zephyr.protocol.operations import AcceptDifference, AcceptOffers, Fence, FenceReply, Refusal, Written, bad_request
+from zephyr.protocol.operations import (
+    AcceptDifference,
+    AcceptWithReceipts,
+    Fence,
+    FenceReply,
+    Refusal,
+    Written,
+    bad_request,
+)
 from zephyr.protocol.peer import Status
 from zephyr.replication.jobs import JobContext
 from zephyr.replication.paxos.difference import patched
-from zephyr.replication.paxos.offers import ID_BYTES, REPLY_AT, split_receipts
+from zephyr.replication.paxos.forward_ids import ID_BYTES, REPLY_AT, split_receipts
 from zephyr.replication.paxos.receipts import FENCED, ReceiptTable
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import VERSION_BYTES, version_after, version_is_of_update
@@ -36,12 +44,12 @@ class Witness:
 
     def register(self, services: Services) -> None:
         """Register the operations."""
-        services.add(AcceptOffers, self.serve_accept)
+        services.add(AcceptWithReceipts, self.serve_accept)
         services.add(AcceptDifference, self.serve_difference)
         services.add(Fence, self.serve_fence)
 
-    def serve_accept(self, request: AcceptOffers, version: RingVersion, now: Instant) -> Written | Refusal:
-        """Refuse a proposal with a fenced offer, before any promise. Otherwise let the replica answer."""
+    def serve_accept(self, request: AcceptWithReceipts, version: RingVersion, now: Instant) -> Written | Refusal:
+        """Refuse a proposal with a fenced forward, before any promise. Otherwise let the replica answer."""
         receipts, record = split_receipts(request.receipts), request.record
         if receipts is None or len(version) != len(NO_RING):
             return bad_request("not a list of receipts")
@@ -70,13 +78,13 @@ class Witness:
         if not record:
             return Refusal(Status.NO_BASE)
         if request.receipts:
-            return self.serve_accept(AcceptOffers(key, record, base, mark, request.receipts), version, now)
+            return self.serve_accept(AcceptWithReceipts(key, record, base, mark, request.receipts), version, now)
         if mark:
             return replica.accept_fast(key, record, version, now, base=base, base_mark=mark)
         return replica.accept(key, record, version, now)
 
     def keep_own(self, packed: bytes, ballot: Version, now: Instant) -> bytes:
-        """Witness a proposal of this node, to which another has passed its offers. Return the fenced ids instead."""
+        """Witness a proposal of this node, to which another has passed its forwards. Return the fenced ids instead."""
         receipts = split_receipts(packed)
         assert receipts is not None
         fenced = self._fenced_ids(receipts, now)
@@ -85,13 +93,13 @@ class Witness:
         return fenced
 
     def serve_fence(self, request: Fence, _version: RingVersion, now: Instant) -> FenceReply:
-        """Return the receipt of an offer, or fence it. Any ring's members remember what they have seen."""
-        offer_id = request.offer_id
-        entry = self.table.get(offer_id)
+        """Return the receipt of a forward, or fence it. Any ring's members remember what they have seen."""
+        forward_id = request.forward_id
+        entry = self.table.get(forward_id)
         if entry is None:
-            if self.table.may_be_forgotten(offer_id) or self._predates_start(offer_id, now):
+            if self.table.may_be_forgotten(forward_id) or self._predates_start(forward_id, now):
                 return FenceReply(is_fenced=False)
-            self.table.fence(offer_id, now)
+            self.table.fence(forward_id, now)
         if entry is None or entry == FENCED:
             return FenceReply(is_fenced=True)
         return FenceReply(entry[_RING_END:], entry[:VERSION_BYTES], entry[VERSION_BYTES:_RING_END])
@@ -99,18 +107,18 @@ class Witness:
     def _fenced_ids(self, receipts: list[bytes], now: Instant) -> bytes:
         fenced = b""
         for receipt in receipts:
-            offer_id = receipt[:ID_BYTES]
-            if self.table.may_be_fenced(offer_id) or self._predates_start(offer_id, now):
-                fenced += offer_id
+            forward_id = receipt[:ID_BYTES]
+            if self.table.may_be_fenced(forward_id) or self._predates_start(forward_id, now):
+                fenced += forward_id
         return fenced
 
     def _keep(self, receipts: list[bytes], header: bytes, now: Instant) -> None:
         for receipt in receipts:
             self.table.add(receipt[:ID_BYTES], header + receipt[REPLY_AT:], now)
 
-    def _predates_start(self, offer_id: bytes, now: Instant) -> bool:
+    def _predates_start(self, forward_id: bytes, now: Instant) -> bool:
         """Date the start by today's clock too, because the clock may have been far ahead then."""
-        if offer_id >= self._first_id:
+        if forward_id >= self._first_id:
             return False
         uptime_ms = int((now.monotonic_s - self._started.monotonic_s) * 1000)
-        return offer_id < version_after(max(0, now.unix_ms - uptime_ms))
+        return forward_id < version_after(max(0, now.unix_ms - uptime_ms))

@@ -1,10 +1,10 @@
-"""The coordinator's side of an offer: it ends with the owner's reply, or with a takeover.
+"""The coordinator's side of a forward: it ends with the owner's reply, or with a takeover.
 
-the offer is   when                                                   the update waits for
+the forward is   when                                                   the update waits for
 open           it has been sent                                       the owner
 doubted        the owner is silent                                    the owner or the takeover, whichever decides
 lost           the owner is gone, or cannot tell the outcome itself   the takeover. Undecided, it ends as unknown
-closed         its fate is known. A reply to it is now ignored        nothing, or its next offer
+closed         its fate is known. A reply to it is now ignored        nothing, or its next forward
 """
 
 from collections import Counter
@@ -16,27 +16,27 @@ from zephyr.protocol.operations import Refusal
 from zephyr.protocol.peer import Status
 from zephyr.replication.jobs import JobContext, QuorumJob, refused
 from zephyr.replication.paxos import bypass
-from zephyr.replication.paxos.offers import OfferIds
+from zephyr.replication.paxos.forward_ids import ForwardIds
 from zephyr.replication.paxos.queue import QueuedUpdate
 from zephyr.replication.paxos.takeover import Takeover
 from zephyr.replication.paxos.witness import Witness
 
-REFUSED_OFFERS_MAX: Final = 2
-"""After the witnesses have refused so many offers that nobody has fenced, the update goes without an id."""
+REFUSED_FORWARDS_MAX: Final = 2
+"""After the witnesses have refused so many forwards that nobody has fenced, the update goes without an id."""
 
 
-class OfferContext:
-    """What all offers of one coordinator share."""
+class ForwardContext:
+    """What all forwards of one coordinator share."""
 
     def __init__(self, node_id: NodeId, witness: Witness) -> None:
-        self.ids = OfferIds(node_id)
+        self.ids = ForwardIds(node_id)
         self.witness = witness
         self.takeovers: Counter[str] = Counter()
         """The number of takeovers, by their result."""
 
 
-class OfferedUpdate(QueuedUpdate):
-    """The part of an update that follows its offers. An owner that passes an offer on leaves it to the coordinator."""
+class ForwardedUpdate(QueuedUpdate):
+    """The part of an update that follows its forwards. An owner that passes a forward on leaves it to the coordinator."""
 
     def __init__(
         self,
@@ -46,41 +46,41 @@ class OfferedUpdate(QueuedUpdate):
         deadline_s: float,
         done: Callable[[Any, Outcome, Instant], None] | None,
         *,
-        offers: OfferContext,
-        offered_by_ring: RingVersion,
+        forwards: ForwardContext,
+        forwarded_by_ring: RingVersion,
     ) -> None:
         super().__init__(context, request, slot, deadline_s, done)
-        self.offered_by_ring = offered_by_ring
+        self.forwarded_by_ring = forwarded_by_ring
         """The ring by which a peer chose this node. Only a newer ring sends the update elsewhere."""
         self.passed_over: tuple[NodeId, ...] = ()
         """Owners that have declined the update, or are known to be silent."""
-        self._offers = offers
+        self._forwards = forwards
         self._takeover: Takeover | None = None
-        """The takeover of the current offer, also if it has ended undecided."""
+        """The takeover of the current forward, also if it has ended undecided."""
         self.lost: Outcome | None = None
         """The outcome of an undecided takeover, once the owner can no longer reply."""
-        self._refused_offers = 0
+        self._refused_forwards = 0
 
-    def open_offer(self, owner: NodeId, now: Instant) -> None:
-        """Give the offer to an owner its witnesses and its id, if it could be taken over."""
-        if self.offered_by_ring == NO_RING and self._refused_offers < REFUSED_OFFERS_MAX:
+    def open_forward(self, owner: NodeId, now: Instant) -> None:
+        """Give the forward to an owner its witnesses and its id, if it could be taken over."""
+        if self.forwarded_by_ring == NO_RING and self._refused_forwards < REFUSED_FORWARDS_MAX:
             self.witnesses = bypass.witnesses_of(self, owner)
-            self.offer_id = self._offers.ids.next(now) if self.witnesses else b""
+            self.forward_id = self._forwards.ids.next(now) if self.witnesses else b""
 
-    def repeat_offer(self, refusal: Outcome, now: Instant) -> None:
-        """Make a new offer, because the owner is sure that no witness has accepted this one."""
+    def repeat_forward(self, refusal: Outcome, now: Instant) -> None:
+        """Make a new forward, because the owner is sure that no witness has accepted this one."""
         if self._takeover is None:
-            self._refused_offers += 1
-        self.close_offer(now)
-        if self.offered_by_ring == NO_RING and now.monotonic_s < self.deadline_s:
+            self._refused_forwards += 1
+        self.close_forward(now)
+        if self.forwarded_by_ring == NO_RING and now.monotonic_s < self.deadline_s:
             self.start(now)
         else:
             self.end(refusal, now)
 
     def on_refusal(self, node_id: NodeId, refusal: Refusal, now: Instant) -> None:
-        """Close an offer that the owner has refused for its ring, before the wait for that ring."""
+        """Close a forward that the owner has refused for its ring, before the wait for that ring."""
         if refusal.status == Status.OTHER_RING:
-            self.close_offer(now)
+            self.close_forward(now)
         QuorumJob.on_refusal(self, node_id, refusal, now)
 
     def on_silent(self, node_id: NodeId, now: Instant) -> None:
@@ -89,15 +89,15 @@ class OfferedUpdate(QueuedUpdate):
             self._take_over(node_id, now)
 
     def _may_take_over(self, now: Instant) -> bool:
-        is_own_offer = bool(self.offer_id) and self.offered_by_ring == NO_RING
+        is_own_forward = bool(self.forward_id) and self.forwarded_by_ring == NO_RING
         is_open = self._takeover is None and now.monotonic_s < self.deadline_s
-        return is_own_offer and is_open
+        return is_own_forward and is_open
 
     def _take_over(self, owner: NodeId, now: Instant) -> None:
-        self._takeover = Takeover(self, owner, self._offers.witness, self._on_taken_over)
+        self._takeover = Takeover(self, owner, self._forwards.witness, self._on_taken_over)
         self._takeover.start(now)
 
-    def lose_offer(self, owner: NodeId, unknown: Outcome, now: Instant) -> None:
+    def lose_forward(self, owner: NodeId, unknown: Outcome, now: Instant) -> None:
         """Handle that the owner will never tell the outcome. The witnesses may still know it."""
         self.stop_waiting()
         self.state = "idle"
@@ -112,7 +112,7 @@ class OfferedUpdate(QueuedUpdate):
 
     def _on_taken_over(self, takeover: Takeover, _outcome: Outcome, now: Instant) -> None:
         takeover.done = None  # The callback would form a cycle.
-        self._offers.takeovers[takeover.phase] += 1
+        self._forwards.takeovers[takeover.phase] += 1
         if takeover is not self._takeover:
             return
         if takeover.reply is not None:
@@ -122,23 +122,23 @@ class OfferedUpdate(QueuedUpdate):
         elif takeover.phase == "withdrawn":
             if self.lost is not None:
                 self.passed_over += (takeover.proposer,)
-            self.close_offer(now)
+            self.close_forward(now)
             self.wait(now, refused(f"{takeover.proposer} did not answer, and no time was left for another owner"), 0.0)
             self.start(now)
         elif self.lost is not None:
             self.end(self.lost, now)
 
-    def close_offer(self, now: Instant) -> None:
-        """Forget this coordinator's offer, whose fate is known."""
-        if self.offered_by_ring == NO_RING:
-            self.offer_id = b""
+    def close_forward(self, now: Instant) -> None:
+        """Forget this coordinator's forward, whose fate is known."""
+        if self.forwarded_by_ring == NO_RING:
+            self.forward_id = b""
             self.lost = None
             self._drop_takeover(now)
 
     def _drop_takeover(self, now: Instant) -> None:
         takeover, self._takeover = self._takeover, None
         if takeover is not None and takeover.outcome is None:
-            if self.offer_id:
+            if self.forward_id:
                 takeover.give_up(now)
             else:
                 takeover.abandon(now)

@@ -7,7 +7,7 @@ from zephyr.chaos.explore.nodes import BEGIN_S, KEY, RING_VERSION, SLOT, News, S
 from zephyr.protocol.limits import PAYLOAD_BYTES_MAX
 from zephyr.protocol.model import NO_RING, Failure, Outcome, UpdateRequest
 from zephyr.protocol.operations import (
-    AcceptOffers,
+    AcceptWithReceipts,
     FastAcceptRecord,
     Fence,
     ForwardUpdates,
@@ -22,7 +22,13 @@ from zephyr.protocol.operations import (
 from zephyr.protocol.peer import Status
 from zephyr.protocol.requests import Signal
 from zephyr.replication.paxos.confirmation import BASES_MAX, ChosenBases
-from zephyr.replication.paxos.offers import REPLIES_BYTES_MAX, REPLY_AT, REPLY_BYTES_MAX, receipts_of, split_receipts
+from zephyr.replication.paxos.forward_ids import (
+    REPLIES_BYTES_MAX,
+    REPLY_AT,
+    REPLY_BYTES_MAX,
+    receipts_of,
+    split_receipts,
+)
 from zephyr.store.record import VERSION_BYTES, VERSION_ZERO, pack_record, record_value
 
 FENCED = Refusal(Status.FENCED, (FIRST_ID,))
@@ -122,7 +128,7 @@ def test_only_a_witness_of_all_offers_gets_the_record_until_it_has_their_receipt
     peers = proposing(offer(quorum=quorum), offer(SECOND_ID, ("n3", "n5")))
     if quorum:
         promise(peers)
-    assert ([*peers.asked], type(peers.asked["n3"]), peers.value) == (["n3"], AcceptOffers, b"10")
+    assert ([*peers.asked], type(peers.asked["n3"]), peers.value) == (["n3"], AcceptWithReceipts, b"10")
     assert [receipt[: len(FIRST_ID)] for receipt in split_receipts(peers.asked["n3"].receipts)] == [FIRST_ID, SECOND_ID]
     store(peers, "n3")
     assert ([*peers.asked], peers.value, failures(peers)) == (["n2"], b"12", ["", ""])
@@ -168,7 +174,7 @@ def test_a_proposal_in_doubt_is_written_again_with_its_receipts_and_never_declin
     peers.answer("n3", LOST)
     promise(peers)
     for peer in ("n2", "n3"):
-        assert type(peers.asked[peer]) is AcceptOffers
+        assert type(peers.asked[peer]) is AcceptWithReceipts
         peers.answer(peer, FENCED)
     assert (peers.value, failures(peers), peers.replies[0].signal) == (b"10", [UNKNOWN], Signal.NONE.value)
 
@@ -197,7 +203,7 @@ def test_a_proposal_succeeds_behind_a_plain_write_if_a_witness_lacked_only_the_b
 
 def test_a_reply_that_does_not_fit_leaves_a_receipt_with_only_its_id():
     update = ScriptedPeers("n1").node.updates.job(UpdateRequest(KEY, "increment"), SLOT, BEGIN_S)
-    update.offer_id = FIRST_ID
+    update.forward_id = FIRST_ID
 
     def sizes(count, reply_bytes, record_bytes=0):
         receipts = receipts_of([update] * count, [Outcome(record=bytes(reply_bytes))] * count, bytes(record_bytes))
@@ -215,7 +221,7 @@ def test_an_owner_delegates_an_offer_with_its_id_and_leaves_the_takeover_to_the_
     peers = proposing(offer(quorum="quorum"))
     assert peers.node.proposer.current[KEY].try_delegate(["n3"], instant(BEGIN_S))
     peers.feed(Silence("n1", "n3"))
-    assert (peers.asked["n3"].offer_id, peers.asked["n3"].witnesses) == (FIRST_ID, ("n2", "n3"))
+    assert (peers.asked["n3"].forward_id, peers.asked["n3"].witnesses) == (FIRST_ID, ("n2", "n3"))
     peers.answer("n3", LOST)
     assert failures(peers) == [UNKNOWN]
 
@@ -226,7 +232,7 @@ def test_an_offer_that_its_delegate_declines_still_has_its_id():
     peers.feed("timer")
     peers.answer("n3", Refusal(Status.UNCONFIRMED))
     promise(peers)
-    assert type(peers.asked["n3"]) is AcceptOffers
+    assert type(peers.asked["n3"]) is AcceptWithReceipts
 
 
 def test_a_delegate_keeps_its_own_receipt_first_and_that_is_no_vote():

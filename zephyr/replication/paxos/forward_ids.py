@@ -1,6 +1,6 @@
-"""Offers: their ids, and the receipts that an accept carries for them (docs/internals/write-protocol.md#takeover).
+"""Forwards: their ids, and the receipts that an accept carries for them (docs/internals/write-protocol.md#takeover).
 
-An *offer* is one forwarding of an update. It names its *witnesses*: the other owners that its coordinator can reach.
+A *forward* is one attempt to hand an update. It names its *witnesses*: the other owners that its coordinator can reach.
 Its id has 16 bytes, and the ids of one series rise:
 
     0..8    48 bits of the coordinator's wall clock in unix ms, and a counter
@@ -26,8 +26,8 @@ REPLIES_BYTES_MAX: Final = 128 << 10
 assert QUEUED_UPDATES_MAX * REPLY_AT <= FRAME_OVERHEAD_BYTES // 2, "the ids fit beside any record"
 
 
-class OfferIds:
-    """Makes the ids of one coordinator's offers."""
+class ForwardIds:
+    """Makes the ids of one coordinator's forwards."""
 
     def __init__(self, node_id: NodeId) -> None:
         self._node_id = node_id
@@ -35,7 +35,7 @@ class OfferIds:
         self._last = 0
 
     def next(self, now: Instant) -> bytes:
-        """Return an id that no offer has had."""
+        """Return an id that no forward has had."""
         if not self._series or now.unix_ms < self._last >> 16:
             self._series = node_tag(f"{self._node_id} {self._series.hex()} {now.unix_ms} {now.monotonic_s}")
             self._last = 0
@@ -44,7 +44,7 @@ class OfferIds:
 
 
 class Receipts:
-    """The receipts of a proposal, and the nodes that are witnesses of all its offers."""
+    """The receipts of a proposal, and the nodes that are witnesses of all its forwards."""
 
     def __init__(self, packed: bytes, witnesses: tuple[NodeId, ...]) -> None:
         self.packed = packed
@@ -52,12 +52,12 @@ class Receipts:
 
 
 def receipts_of(batch: list[QueuedUpdate], outcomes: list[Outcome], record: bytes) -> Receipts | None:
-    """Return the receipts of a batch, or None if it has no offer."""
+    """Return the receipts of a batch, or None if it has no forward."""
     parts: list[bytes] = []
     witnesses: tuple[NodeId, ...] = ()
     room_bytes = min(REPLIES_BYTES_MAX, PAYLOAD_BYTES_MAX - len(record))
     for at, update in enumerate(batch):
-        if not update.offer_id:
+        if not update.forward_id:
             continue
         if not parts:
             witnesses = update.witnesses
@@ -65,7 +65,7 @@ def receipts_of(batch: list[QueuedUpdate], outcomes: list[Outcome], record: byte
             witnesses = tuple([witness for witness in witnesses if witness in update.witnesses])
         reply = pack_outcome(outcomes[at], min(REPLY_BYTES_MAX, room_bytes))
         room_bytes -= len(reply)
-        parts.append(update.offer_id + len(reply).to_bytes(2, "big") + reply)
+        parts.append(update.forward_id + len(reply).to_bytes(2, "big") + reply)
     return Receipts(b"".join(parts), witnesses) if parts else None
 
 
