@@ -17,7 +17,7 @@ PARTS = {
     "tracking.py": ["Tracker", "Tracking"],
     "window.py": ["SlidingWindow"],
 }
-OTHER_OBJECTS = {"self", "caller", "part", "request", "self.ticket", "share"}
+OTHER_OBJECTS = {"self", "caller", "part", "request", "self.tracked_read", "share"}
 """These are no parts, but some of their fields have the same names."""
 
 

@@ -10,7 +10,7 @@ from typing import Final
 from zephyr.protocol.keys import Key
 from zephyr.protocol.model import Version
 from zephyr.resources.ledger import MemoryAccount
-from zephyr.tracking.readers import Reason, Ticket, TrackingReader
+from zephyr.tracking.readers import Reason, TrackedRead, TrackingReader
 
 ENTRY_BYTES: Final = 440
 COPY_BYTES: Final = 100
@@ -60,10 +60,10 @@ class EntriesByKey:
 class ReaderCopies(EntriesByKey):
     """A set of entries that one reader has cached. It charges their memory to the account."""
 
-    def __init__(self, account: MemoryAccount, reader: TrackingReader, ticket: Ticket | None) -> None:
+    def __init__(self, account: MemoryAccount, reader: TrackingReader, tracked_read: TrackedRead | None) -> None:
         super().__init__()
         self.reader = reader
-        self.ticket = ticket
+        self.tracked_read = tracked_read
         """The command whose reply must precede the invalidations of these keys, if any."""
         self._account = account
 

@@ -8,7 +8,7 @@ table's memory, so a slow reader needs no further memory.
 from collections import OrderedDict
 
 from zephyr.tracking.entries import ReaderCopies, TrackedEntry
-from zephyr.tracking.readers import Ticket, TrackingReader
+from zephyr.tracking.readers import TrackedRead, TrackingReader
 
 
 class FlushedCopies:
@@ -23,14 +23,14 @@ class FlushedCopies:
     def add(self, copies: ReaderCopies) -> None:
         """Queue a non-empty set of copies."""
         queue = self._by_reader.setdefault(copies.reader, [])
-        queue.insert(len(queue) if copies.ticket is None else 0, copies)
+        queue.insert(len(queue) if copies.tracked_read is None else 0, copies)
         copies.reader.awaits_names = True
         self.resume(copies.reader)
 
-    def of(self, ticket: Ticket) -> ReaderCopies | None:
-        """Return the latest copies that wait for a reply, if they belong to this ticket."""
-        queue = self._by_reader.get(ticket.reader)
-        return queue[0] if queue is not None and queue[0].ticket is ticket else None
+    def of(self, tracked_read: TrackedRead) -> ReaderCopies | None:
+        """Return the latest copies that wait for a reply, if they belong to this tracked read."""
+        queue = self._by_reader.get(tracked_read.reader)
+        return queue[0] if queue is not None and queue[0].tracked_read is tracked_read else None
 
     def resume(self, reader: TrackingReader) -> None:
         """Retry sending names to a reader."""
@@ -46,8 +46,8 @@ class FlushedCopies:
         """Invalidate one copy by name, remove it, and return its entry. None if no reader is ready."""
         while self._ready:
             reader = next(iter(self._ready))
-            ticket = self._by_reader[reader][-1].ticket
-            if reader.takes_names() and (ticket is None or ticket.is_replied):
+            tracked_read = self._by_reader[reader][-1].tracked_read
+            if reader.takes_names() and (tracked_read is None or tracked_read.is_replied):
                 entry = self._pop(reader)
                 reader.name(entry.key)
                 return entry

@@ -6,7 +6,7 @@ from typing import Final
 from zephyr.protocol.keys import Key
 from zephyr.protocol.model import Version
 from zephyr.store.record import VERSION_ZERO
-from zephyr.tracking.readers import Ticket, TrackingReader
+from zephyr.tracking.readers import TrackedRead, TrackingReader
 
 HELD_MAX_S: Final = 0.5
 """With NOLOOP, an invalidation waits this long for the outcome that tells whether the change is the reader's own."""
@@ -15,8 +15,8 @@ HELD_MAX_S: Final = 0.5
 class InFlightRequest:
     """A reader's running request, and the newest version of its key that was reported since it began."""
 
-    def __init__(self, ticket: Ticket, key: Key, generation: int, *, is_read: bool, is_quiet: bool) -> None:
-        self.ticket = ticket
+    def __init__(self, tracked_read: TrackedRead, key: Key, generation: int, *, is_read: bool, is_quiet: bool) -> None:
+        self.tracked_read = tracked_read
         self.key = key
         self.generation = generation
         """The sum of the change counters of the feeds and the placements when the request began."""
@@ -58,7 +58,7 @@ class InFlightRequests:
     def holds_back(self, reader: TrackingReader, key: Key) -> bool:
         """Return whether an invalidation waits for the outcome of the reader's own write to this key."""
         for flight in self._by_key.get(key) or {}:
-            if flight.is_quiet and flight.ticket.reader is reader:
+            if flight.is_quiet and flight.tracked_read.reader is reader:
                 self._held_s.setdefault(flight, inf)
                 return True
         return False
@@ -69,4 +69,4 @@ class InFlightRequests:
             self._held_s[flight] = min(since_s, now_s)
             if now_s > since_s + HELD_MAX_S:
                 del self._held_s[flight]
-                flight.ticket.reader.tell(flight.key, "change")
+                flight.tracked_read.reader.tell(flight.key, "change")

@@ -1,7 +1,7 @@
 """Queues a tracking client's invalidations, and orders them with its replies.
 
 A client stores a value when the reply arrives, and some ignore an invalidation that came before. So each command has a
-ticket until its reply is written, and the invalidation of a key that it reads is repeated after that reply.
+tracked read until its reply is written, and the invalidation of a key that it reads is repeated after that reply.
 """
 
 from collections.abc import Callable
@@ -21,7 +21,7 @@ NAMES_PART: Final = 4
 """The names of forgotten copies may fill one in this many places of a client's queue. The rest is for new changes."""
 
 
-class Ticket:
+class TrackedRead:
     """Records the keys that one command reads, until its reply is written."""
 
     def __init__(self, reader: TrackingReader, number: int, *, is_cached: bool) -> None:
@@ -57,9 +57,9 @@ class TrackingReader:
         self.wake = wake
         self._account = account
         self._counts = counts
-        self._ticket_count = 0
-        self._unreplied: list[Ticket] = []
-        """The tickets that have keys."""
+        self._tracked_read_count = 0
+        self._unreplied: list[TrackedRead] = []
+        """The tracked reads that have keys."""
         self._due: dict[bytes, Version] = {}
         """The names to invalidate. Only change streams give them versions."""
         self._due_bytes = 0
@@ -67,26 +67,26 @@ class TrackingReader:
 
     # --- for the connection ---------------------------------------------------------------------------
 
-    def ticket(self, *, is_cached: bool) -> Ticket:
-        """Return the ticket of the next command."""
-        self._ticket_count += 1
-        return Ticket(self, self._ticket_count, is_cached=is_cached)
+    def tracked_read(self, *, is_cached: bool) -> TrackedRead:
+        """Return the tracked read of the next command."""
+        self._tracked_read_count += 1
+        return TrackedRead(self, self._tracked_read_count, is_cached=is_cached)
 
-    def replied(self, first_unreplied: Ticket | None) -> None:
+    def replied(self, first_unreplied: TrackedRead | None) -> None:
         """Note that the replies to all commands before this one are written. None stands for all."""
-        number = self._ticket_count + 1 if first_unreplied is None else first_unreplied.number
-        tickets, self._unreplied = self._unreplied, []
-        for ticket in tickets:
-            if ticket.number >= number:
-                self._unreplied.append(ticket)
+        number = self._tracked_read_count + 1 if first_unreplied is None else first_unreplied.number
+        reads, self._unreplied = self._unreplied, []
+        for tracked_read in reads:
+            if tracked_read.number >= number:
+                self._unreplied.append(tracked_read)
                 continue
-            self._account.add(-ticket.size_bytes)
-            if ticket.drops_all:
+            self._account.add(-tracked_read.size_bytes)
+            if tracked_read.drops_all:
                 self._queue_all()
-            for key, is_outdated in ticket.keys.items():
+            for key, is_outdated in tracked_read.keys.items():
                 if is_outdated:
                     self.name(key)
-            ticket.keys, ticket.size_bytes, ticket.is_replied = {}, 0, True
+            tracked_read.keys, tracked_read.size_bytes, tracked_read.is_replied = {}, 0, True
 
     def has_due(self) -> bool:
         """Return whether `take` has anything."""
@@ -114,52 +114,52 @@ class TrackingReader:
             NAMES_PART * count < KEYS_MAX and NAMES_PART * self._due_bytes < self._account.free_bytes()
         )
 
-    def note_read(self, ticket: Ticket, key: Key) -> None:
+    def note_read(self, tracked_read: TrackedRead, key: Key) -> None:
         """Note that the reply to a command may have this key."""
-        if key in ticket.keys or ticket.drops_all:
+        if key in tracked_read.keys or tracked_read.drops_all:
             return
         size_bytes = KEY_BYTES + len(key)
-        if len(ticket.keys) >= KEYS_MAX or not self.has_room(key):
-            self.tell_all_after(ticket, "backlog")
+        if len(tracked_read.keys) >= KEYS_MAX or not self.has_room(key):
+            self.tell_all_after(tracked_read, "backlog")
             return
-        if not ticket.keys:
-            self._unreplied.append(ticket)
-        ticket.keys[key] = False
-        ticket.size_bytes += size_bytes
+        if not tracked_read.keys:
+            self._unreplied.append(tracked_read)
+        tracked_read.keys[key] = False
+        tracked_read.size_bytes += size_bytes
         self._account.add(size_bytes)
 
     def tell(self, key: Key, reason: Reason) -> None:
         """Invalidate a key."""
         if not self.is_closed:
             self._counts[reason] += 1
-            for ticket in self._unreplied:
-                if key in ticket.keys:
-                    ticket.keys[key] = True
+            for tracked_read in self._unreplied:
+                if key in tracked_read.keys:
+                    tracked_read.keys[key] = True
             self.name(key)
 
-    def tell_after(self, ticket: Ticket, key: Key, reason: Reason) -> None:
+    def tell_after(self, tracked_read: TrackedRead, key: Key, reason: Reason) -> None:
         """Invalidate what a command has read, as soon as its reply is written."""
-        if key in ticket.keys:
+        if key in tracked_read.keys:
             self._counts[reason] += 1
-            ticket.keys[key] = True
+            tracked_read.keys[key] = True
 
-    def tell_all_after(self, ticket: Ticket, reason: Reason = "unfollowed") -> None:
+    def tell_all_after(self, tracked_read: TrackedRead, reason: Reason = "unfollowed") -> None:
         """Invalidate everything, as soon as the reply to a command is written."""
-        if not (ticket.keys or ticket.drops_all):
-            self._unreplied.append(ticket)
+        if not (tracked_read.keys or tracked_read.drops_all):
+            self._unreplied.append(tracked_read)
         self._counts[reason] += 1
-        ticket.drops_all = True
+        tracked_read.drops_all = True
 
     def tell_all(self, reason: Reason | None) -> None:
         """Invalidate everything. The end of a connection has no `reason`, and is not counted."""
         if reason is not None:
             self._counts[reason] += 1
-        for ticket in self._unreplied:
-            ticket.keys = dict.fromkeys(ticket.keys, True)
+        for tracked_read in self._unreplied:
+            tracked_read.keys = dict.fromkeys(tracked_read.keys, True)
         self._queue_all()
 
     def name(self, key: Key) -> None:
-        """Queue a key's invalidation. Without BCAST none is dropped, because its copy or ticket had memory for it."""
+        """Queue a key's invalidation. Without BCAST none is dropped, because its copy or tracked read had memory for it."""
         name = key_name(key)
         if self.is_closed or name in self._due or (self.is_broadcast and self._is_all_due):
             return

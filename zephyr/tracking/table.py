@@ -27,7 +27,7 @@ from zephyr.tracking.entries import (
     TrackedEntry,
 )
 from zephyr.tracking.forgotten import FlushedCopies
-from zephyr.tracking.readers import Reason, Ticket, TrackingReader
+from zephyr.tracking.readers import Reason, TrackedRead, TrackingReader
 
 READ_BYTES_MAX: Final = ENTRY_BYTES + COPY_BYTES + COPIES_BYTES + ENDING_BYTES + STEP_BYTES
 """The most that one read adds, without its key's length."""
@@ -81,13 +81,13 @@ class TrackingTable:
         self._held[reader].add(entry)
         return entry
 
-    def name_after(self, ticket: Ticket, read: TrackedEntry) -> None:
-        """Remember a read that did not fit into its ticket, only to invalidate its key by name after the reply."""
+    def name_after(self, tracked_read: TrackedRead, read: TrackedEntry) -> None:
+        """Remember a read that did not fit into its tracked read, only to invalidate its key by name after the reply."""
         if not self._makes_room(read):
             return
-        copies = self.forgotten.of(ticket)
+        copies = self.forgotten.of(tracked_read)
         if copies is None:
-            copies = ReaderCopies(self._account, ticket.reader, ticket)
+            copies = ReaderCopies(self._account, tracked_read.reader, tracked_read)
             copies.add(read)
             self.forgotten.add(copies)
         elif read.key not in copies.by_key:

@@ -41,7 +41,7 @@ def test_all_kinds_share_one_allowance_and_each_makes_progress(monkeypatch):
     cluster.ask(here, TrackRequest())
     for number in range(40):
         read = ReadRequest(b"copy-%d" % number)
-        read.ticket = reader.ticket(is_cached=True)
+        read.tracked_read = reader.tracked_read(is_cached=True)
         cluster.ask(here, read)
 
     monkeypatch.setattr(slices, "SLICE_WORK", SLICE_WORK)

@@ -32,7 +32,7 @@ class TrackedSimulation(TappedSimulation):
     def read(self, *keys):
         for key in keys:
             request = ReadRequest(key)
-            request.ticket = self.reader.ticket(is_cached=True)
+            request.tracked_read = self.reader.tracked_read(is_cached=True)
             outcome = self.ask("n1", request)
             assert outcome.failure is None
             self.reader.replied(None)

@@ -4,7 +4,7 @@ from typing import Final, Generic, Literal, TypeAlias, TypeVar
 
 from zephyr.api.backend import ReaderHandle
 from zephyr.api.resp.window import SlidingWindow
-from zephyr.tracking.readers import Ticket
+from zephyr.tracking.readers import TrackedRead
 
 Mode: TypeAlias = Literal["", "optin", "optout", "bcast"]
 _Client = TypeVar("_Client")
@@ -27,9 +27,9 @@ class Tracking:
         self.is_chosen = False
         """Whether CLIENT CACHING applies to the next command or transaction."""
 
-    def ticket(self) -> Ticket:
-        """Return the ticket of the next command."""
-        return self.reader.ticket(is_cached=self.mode != ("optout" if self.is_chosen else "optin"))
+    def tracked_read(self) -> TrackedRead:
+        """Return the tracked read of the next command."""
+        return self.reader.tracked_read(is_cached=self.mode != ("optout" if self.is_chosen else "optin"))
 
     def configure(self, mode: Mode, *, skips_own: bool) -> None:
         """Apply the options of a CLIENT TRACKING ON."""
@@ -93,7 +93,7 @@ class Tracker(Generic[_Client]):
         """Track no more, and leave the keys that are tracked already to the receiver."""
         self.tracking = None
         self.receiver = None
-        self._window.use_ticket(None)
+        self._window.use_tracked_read(None)
 
     def stop_receiving(self, tracking: Tracking) -> None:
         """Drop the tracked keys and the invalidations of a sender, unless that is done."""

@@ -31,7 +31,7 @@ from zephyr.redis.blocks import has_brief_replies
 from zephyr.redis.replies import Error, Reply, reply_bytes
 from zephyr.redis.requests import read_bytes
 from zephyr.store.large.head import is_head
-from zephyr.tracking.readers import Ticket
+from zephyr.tracking.readers import TrackedRead
 
 CALLS_MAX: Final = 256
 """Size of the window."""
@@ -90,7 +90,7 @@ class CommandBlock:
         self.request = request
         self.outcome = outcome
         """A command that needs no request has its reply here."""
-        self.ticket: Ticket | None = None
+        self.tracked_read: TrackedRead | None = None
         self.is_brief_update = type(request) is UpdateRequest and has_brief_replies(request.commands)
         """Whether the block is an update whose reply needs no reservation."""
         self.began: Instant
@@ -124,7 +124,9 @@ class CommandBlock:
         """Return whether the block can be part of a shared read, or else of a shared update."""
         if self.is_alone or not (type(self.request) is ReadRequest if is_read else self.is_brief_update):
             return False
-        if is_read and self.ticket is not None and self.ticket.is_cached:  # Each reply needs its own invalidation.
+        if (
+            is_read and self.tracked_read is not None and self.tracked_read.is_cached
+        ):  # Each reply needs its own invalidation.
             return False
         return sent_bytes(self.argv) <= SHARING_BYTES_MAX
 
@@ -158,8 +160,8 @@ class SlidingWindow:
         """The arrival time of those commands' last data (`zephyr.api.arrivals`)."""
         self.queued_s = 0.0
         """The wait at the gate of the commands that enter now."""
-        self.ticket: Ticket | None = None
-        """The tracking ticket of the command that enters now, or of the barrier, if CLIENT TRACKING is on."""
+        self.tracked_read: TrackedRead | None = None
+        """The tracked read of the command that enters now, or of the barrier, if CLIENT TRACKING is on."""
         self._commands = commands
         self._caller = caller
         self._has_dropped = False
@@ -190,14 +192,14 @@ class SlidingWindow:
         """Note how long the commands that enter next have waited at the gate."""
         self.queued_s = queued_s
 
-    def use_ticket(self, ticket: Ticket | None) -> None:
-        """Give the commands that enter next a tracking ticket, or none."""
-        self.ticket = ticket
+    def use_tracked_read(self, tracked_read: TrackedRead | None) -> None:
+        """Give the commands that enter next a tracked read, or none."""
+        self.tracked_read = tracked_read
 
     def cache_reads(self) -> None:
         """Let the client cache what the barrier reads, if CLIENT TRACKING is on."""
-        if self.ticket is not None:
-            self.ticket.is_cached = True
+        if self.tracked_read is not None:
+            self.tracked_read.is_cached = True
 
     def remove_first(self, count: int) -> None:
         """Let go of the commands whose replies have been taken."""
@@ -227,7 +229,7 @@ class SlidingWindow:
 
     def add(self, call: CommandBlock, now: Instant) -> None:
         """Append a command, and start it unless it has to wait. `advance` starts it then."""
-        call.began, call.queued_s, call.ticket = now, self.queued_s, self.ticket
+        call.began, call.queued_s, call.tracked_read = now, self.queued_s, self.tracked_read
         self.calls.append(call)
         if call.outcome is not None or call.group is not None:
             return
@@ -245,7 +247,7 @@ class SlidingWindow:
 
     def add_part(self, block: CommandBlock, now: Instant) -> None:
         """Add a block of the last command, or of a barrier. The first command's blocks start even without capacity."""
-        block.began, block.ticket, key = now, self.ticket, block.request.key
+        block.began, block.tracked_read, key = now, self.tracked_read, block.request.key
         if key in self.order.lines or (len(self.calls) > 1 and not self._may_start()):
             self.order.add(key, block)
             return
@@ -276,7 +278,7 @@ class SlidingWindow:
             return False
         if len(self.calls) > 1 and not self._may_start():
             return False
-        request.ticket = self.ticket
+        request.tracked_read = self.tracked_read
         outcome = self._commands.read_many(self._caller, request, now, partial(self._on_together, group, request, now))
         if outcome is not None:
             for block in self._take_together(group, outcome):
@@ -294,7 +296,7 @@ class SlidingWindow:
         is_pipelined = len(self.calls) > 0
         for block in self._take_together(group, outcome):
             if is_pipelined:
-                block.began, block.ticket = began, request.ticket
+                block.began, block.tracked_read = began, request.tracked_read
                 self.order.ready.append(block)
             else:
                 self.add_part(block, self._commands.now())
@@ -392,8 +394,8 @@ class SlidingWindow:
 
     def _submit(self, block: CommandBlock, request: Request, now: Instant) -> Outcome | Exception | None:
         is_first = False
-        if block.ticket is not None:
-            request.ticket = block.ticket
+        if block.tracked_read is not None:
+            request.tracked_read = block.tracked_read
         try:
             if type(request) is ReadRequest:
                 if request.commands:

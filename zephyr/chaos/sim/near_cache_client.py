@@ -14,14 +14,14 @@ from zephyr.chaos.sim.recorded import RecordedSimulation
 from zephyr.chaos.sim.simulator import SimulatedNode
 from zephyr.protocol.keys import key_name
 from zephyr.protocol.model import Outcome, Request, TrackRequest
-from zephyr.tracking.readers import Ticket
+from zephyr.tracking.readers import TrackedRead
 
 LOOK_S = 0.05
 
 
 @dataclass(eq=False)
 class _Command:
-    ticket: Ticket
+    tracked_read: TrackedRead
     key: bytes
     on_reply: Callable[[], None] | None = None
     """None until its reply is ready."""
@@ -84,8 +84,8 @@ class NearCache:
 
     def send(self, request: Request, take: Callable[[Outcome], Callable[[], None]], reply_after_s: float) -> None:
         """Start a command. `take` gets its outcome at the node, and returns what the client does with the reply."""
-        command = _Command(self._reader.ticket(is_cached=True), key_name(request.key))
-        request.ticket = command.ticket
+        command = _Command(self._reader.tracked_read(is_cached=True), key_name(request.key))
+        request.tracked_read = command.tracked_read
         self._commands.append(command)
 
         def on_outcome(outcome: Outcome) -> None:
@@ -121,7 +121,7 @@ class NearCache:
         while commands and (on_reply := commands[0].on_reply) is not None:
             commands.popleft()
             on_reply()
-        reader.replied(commands[0].ticket if commands else None)
+        reader.replied(commands[0].tracked_read if commands else None)
         while reader.has_due():
             if (names := reader.take()) is not None or not self._needs_names:
                 self._drop(names)
