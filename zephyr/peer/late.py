@@ -13,7 +13,7 @@ class LateAnswer:
     send: Callable[[Answer], None]
     """The connection sets this as soon as it gets the object."""
 
-    def give(self, _ticket: int, answer: Any) -> None:
+    def give(self, _reply_id: int, answer: Any) -> None:
         """Send the reply."""
         self.send(answer)
 

@@ -51,12 +51,12 @@ class PeerAnswered(Plain):
 
 @final
 class AnswerPeer(Plain):
-    """Answer the peer's request for which `Node.serve_peer` returned `Later(ticket)`."""
+    """Answer the peer's request for which `Node.serve_peer` returned `Later(reply_id)`."""
 
-    FIELDS: ClassVar[tuple[str, ...]] = ("ticket", "status", "payload")
+    FIELDS: ClassVar[tuple[str, ...]] = ("reply_id", "status", "payload")
 
-    def __init__(self, ticket: int, status: int, payload: tuple[Any, ...]) -> None:
-        self.ticket = ticket
+    def __init__(self, reply_id: int, status: int, payload: tuple[Any, ...]) -> None:
+        self.reply_id = reply_id
         self.status = status
         self.payload = payload
 

@@ -28,9 +28,9 @@ class Outbox:
         """Queue an effect."""
         self._effects.append(effect)
 
-    def answer_later(self, ticket: int, reply: Message) -> None:
-        """Answer the peer for whose request a handler returned `Later(ticket)`."""
-        self._effects.append(AnswerPeer(ticket, OK, reply.encode()))
+    def answer_later(self, reply_id: int, reply: Message) -> None:
+        """Answer the peer for whose request a handler returned `Later(reply_id)`."""
+        self._effects.append(AnswerPeer(reply_id, OK, reply.encode()))
 
     def take_effects(self) -> list[Effect]:
         """Return the queued effects, and forget them."""

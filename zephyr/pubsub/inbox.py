@@ -51,10 +51,10 @@ class Inbox:
         for publication in request.publications:
             result = self._deliveries.deliver(publication, now_s) if request.first + len(counts) > head else 0
             if isinstance(result, Delivery):
-                ticket = self._peers.calls.next_id()
-                result.on_done = partial(self._on_delivered, request, counts, ticket)
+                reply_id = self._peers.calls.next_id()
+                result.on_done = partial(self._on_delivered, request, counts, reply_id)
                 self._delivering.add(request.stream)
-                return Later(ticket)
+                return Later(reply_id)
             counts.append(result)
         return self._take(request, counts, now_s)
 
@@ -64,10 +64,10 @@ class Inbox:
         return len(self._delivering) > 0
 
     def _on_delivered(
-        self, request: PassPublications, counts: list[int], ticket: int, count: int, now_s: float
+        self, request: PassPublications, counts: list[int], reply_id: int, count: int, now_s: float
     ) -> None:
         self._delivering.remove(request.stream)
-        self._peers.answer(ticket, self._take(request, [*counts, count], now_s))
+        self._peers.answer(reply_id, self._take(request, [*counts, count], now_s))
 
     def _take(self, request: PassPublications, counts: list[int], now_s: float) -> Receivers:
         """Note that the first messages of a request have arrived: one for each count."""

@@ -261,14 +261,14 @@ class OneSlot:
         node.links.routable = node.links.living = self._living
         begin = node.queries.begin if isinstance(request, QueryRequest) else node.coordinator.submit
         begin = node.coordinator.read_many if isinstance(request, ManyReadRequest) else begin
-        ticket = begin(request, self.now)
+        reply_id = begin(request, self.now)
         for _ in range(STEPS_MAX):
             for other in self.nodes.values():
                 self._execute(other, other.coordinator.poll(self.now) + other.coordinator.end_turn(self.now))
-            if isinstance(ticket, Outcome):
-                return ticket
-            if (node_id, ticket) in self._results:
-                return self._results.pop((node_id, ticket))
+            if isinstance(reply_id, Outcome):
+                return reply_id
+            if (node_id, reply_id) in self._results:
+                return self._results.pop((node_id, reply_id))
             self.wait(10 * STEP_S)
         raise AssertionError("the request has no result")
 
@@ -321,7 +321,7 @@ class OneSlot:
             elif isinstance(effect, CompleteQuery):
                 self._results[node.id, effect.request_id] = effect.result
             elif isinstance(effect, AnswerPeer):
-                self._answer(*self._owed.pop((node.id, effect.ticket)), (effect.status, effect.payload))
+                self._answer(*self._owed.pop((node.id, effect.reply_id)), (effect.status, effect.payload))
             elif isinstance(effect, SendPeer) and (effect.node_id in self.silent or effect.operation in refused):
                 self._answer(node, effect, (UNSENT, ("out of reach",)))
             elif isinstance(effect, SendPeer) and effect.node_id not in self.hung:
@@ -332,7 +332,7 @@ class OneSlot:
         version = call.ring_version or caller.replica.version
         answer = self[call.node_id].services.serve(call.operation, call.arguments, version, self.now)
         if isinstance(answer, Later):
-            self._owed[call.node_id, answer.ticket] = caller, call
+            self._owed[call.node_id, answer.reply_id] = caller, call
         else:
             self._answer(caller, call, self.intercept(call, answer))
 

@@ -126,7 +126,7 @@ class Node:
             if not isinstance(answer, Later):
                 return answer
             late = LateAnswer()
-            late.follow(answer.ticket)
+            late.follow(answer.reply_id)
             return late
         self.served.append((operation, arguments, version))
         self.changes.happened()

@@ -120,22 +120,22 @@ class LossCluster:
                 nodes[node_id].node.store.drop_slot(slot, 2)
             self.watch.note_write(Copies(key))  # Those owners never had it.
 
-    def _outcome(self, ticket: Outcome | tuple[str, int]) -> Outcome | None:
-        return ticket if isinstance(ticket, Outcome) else self.simulation.outcomes.get(ticket)
+    def _outcome(self, handle: Outcome | tuple[str, int]) -> Outcome | None:
+        return handle if isinstance(handle, Outcome) else self.simulation.outcomes.get(handle)
 
     def acknowledged(self) -> set[bytes]:
         """Return the keys that should exist."""
-        return {key for key, ticket in self._writes.items() if (done := self._outcome(ticket)) and not done.failure}
+        return {key for key, handle in self._writes.items() if (done := self._outcome(handle)) and not done.failure}
 
     def take_lost(self) -> set[bytes]:
         """Return those that no owner has, and forget them."""
         node_id, keys = self.nodes()[0].settings.id, sorted(self.acknowledged())
         reads = {key: self.simulation.submit(node_id, ReadRequest(key, quorum="all")) for key in keys}
-        self.until(lambda: all(self._outcome(ticket) for ticket in reads.values()))
-        outcomes = {key: outcome for key, ticket in reads.items() if (outcome := self._outcome(ticket))}
+        self.until(lambda: all(self._outcome(handle) for handle in reads.values()))
+        outcomes = {key: outcome for key, handle in reads.items() if (outcome := self._outcome(handle))}
         assert not (failed := [it.detail for it in outcomes.values() if it.failure]), f"a read fails: {failed[0]}"
         lost = {key for key, outcome in outcomes.items() if outcome.record is None}
-        self._writes = {key: ticket for key, ticket in self._writes.items() if key not in lost}
+        self._writes = {key: handle for key, handle in self._writes.items() if key not in lost}
         return lost
 
     def reports(self) -> tuple[LossReport, ...]:

@@ -186,15 +186,15 @@ class PageJudge:
         keys = [b"{page-judge/%d}" % number for number in range(KEYS_TRIED)]
         by_owners = {frozenset(ring.owners(key_slot(key))): key for key in keys}
         try:
-            tickets = [
+            handles = [
                 simulation.submit(host, request)
                 for key in list(by_owners.values())[:KEYS_MAX]
                 for request in (ReadRequest(key + b"/read"), WriteRequest(key, b"value"))
             ]
             while self._describe() == self._situation:
-                outcomes = [simulation.outcome(ticket) for ticket in tickets if simulation.has_ended(ticket)]
+                outcomes = [simulation.outcome(handle) for handle in handles if simulation.has_ended(handle)]
                 failed = next((it for it in outcomes if it.failure is not None and it.failure.value in FAILURES), None)
-                if failed is not None or len(outcomes) == len(tickets):
+                if failed is not None or len(outcomes) == len(handles):
                     return failed
                 simulation.wait(POLL_S)
         except AssertionError:  # A check of the scenario, which has gone on meanwhile. The original run reports it.

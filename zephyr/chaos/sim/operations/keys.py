@@ -193,13 +193,13 @@ class Keys:
         simulated, until_s = world.nodes[node_ids[self._turn % len(node_ids)]], world.now_s + ANSWER_MAX_S
         for request in requests:
             request.timeout_s = timeout_s
-        tickets = [world.submit(simulated.host, request) for request in requests]
-        while not simulated.stopped and not all(isinstance(it, Outcome) or it in world.outcomes for it in tickets):
+        handles = [world.submit(simulated.host, request) for request in requests]
+        while not simulated.stopped and not all(isinstance(it, Outcome) or it in world.outcomes for it in handles):
             if world.now_s > until_s:
                 raise ViolationError(f"unanswered: {simulated.host} never answers a request")
             self._wait(LOOK_S)
         cut = Outcome(Failure.UNKNOWN, "the connection ended")
-        return [item if isinstance(item, Outcome) else world.outcomes.pop(item, cut) for item in tickets]
+        return [item if isinstance(item, Outcome) else world.outcomes.pop(item, cut) for item in handles]
 
     # --- reads ------------------------------------------------------------------------------------------
 

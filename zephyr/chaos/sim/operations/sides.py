@@ -120,18 +120,18 @@ class SideJudge:
                 yield key, host
 
     def _ask(self, keys: list[bytes], hosts: list[NodeId], *, is_write: bool) -> Failures:
-        world, tickets = self._world, {}
+        world, handles = self._world, {}
         for key, host in product(keys, hosts):
             own = key + host.encode()  # It has the same slot, and competes with no other node's write.
             request: Request = WriteRequest(own, b"value") if is_write else ReadRequest(own)
             request.timeout_s = WHOLE_TIMEOUT_S
-            tickets[key, host] = world.submit(host, request)
+            handles[key, host] = world.submit(host, request)
         until_s = world.now_s + 2 * WHOLE_TIMEOUT_S
-        while world.now_s < until_s and not all(map(world.has_ended, tickets.values())):
+        while world.now_s < until_s and not all(map(world.has_ended, handles.values())):
             world.wait(LOOK_S)
-        outcomes = {pair: world.outcome(ticket) for pair, ticket in tickets.items() if world.has_ended(ticket)}
+        outcomes = {pair: world.outcome(handle) for pair, handle in handles.items() if world.has_ended(handle)}
         failures = {pair: outcome.detail for pair, outcome in outcomes.items() if outcome.failure is not None}
-        return failures | dict.fromkeys(tickets.keys() - outcomes.keys(), "no answer")
+        return failures | dict.fromkeys(handles.keys() - outcomes.keys(), "no answer")
 
 
 def _has_quorum(side: list[NodeId], key: bytes, record: RingRecord) -> bool:
