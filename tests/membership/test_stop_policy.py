@@ -62,16 +62,16 @@ def test_a_node_with_a_place_has_a_full_stop_whenever_nobody_stays(plans):
             assert not rule.record, facts
         elif facts.staying == "nobody stays":
             assert (rule.record, rule.needs_etcd) == ("full stop", False), facts
-            assert rule.patience == {"data at stake": "long", "data moves": "short", "data rests": "none"}[facts.data]
+            assert rule.wait_limit == {"data at stake": "long", "data moves": "short", "data rests": "none"}[facts.data]
 
 
 def test_a_node_waits_long_before_it_stops_without_silent_members():
-    assert plan_rule_for(StopFacts(staying="a silent minority stays")).patience == "long"
+    assert plan_rule_for(StopFacts(staying="a silent minority stays")).wait_limit == "long"
 
 
 def test_each_rule_that_refuses_or_waits_says_why():
     for rule in STOP_PLANS:
-        assert bool(rule.obstacle) == (not rule.record or rule.patience != "none"), rule
+        assert bool(rule.obstacle) == (not rule.record or rule.wait_limit != "none"), rule
         assert rule.obstacle.format_map(StopFacts()._asdict()) or rule.record
 
 
@@ -82,11 +82,11 @@ def test_each_way_out_is_a_transition_of_its_state(ways):
 
 def test_a_node_keeps_its_place_exactly_if_it_has_a_record_and_no_reason_to_wait(ways):
     for facts, event in ways.items():
-        assert (event == "may keep place") == (facts.record == "has a record" and facts.patience == "impatient"), facts
+        assert (event == "may keep place") == (facts.record == "has a record" and facts.wait == "has waited"), facts
 
 
 def test_a_node_that_is_out_of_time_does_not_wait(ways):
-    assert all(event for facts, event in ways.items() if facts.time == "out of time" and facts.patience == "impatient")
+    assert all(event for facts, event in ways.items() if facts.time == "out of time" and facts.wait == "has waited")
 
 
 def test_a_node_that_can_save_never_exits_unsaved_from_the_ring(ways):
@@ -107,7 +107,7 @@ def test_a_node_begins_no_handoff_that_nobody_can_receive(ways):
 
 def test_a_stranded_node_saves_while_there_is_time_for_that(ways):
     for facts, event in ways.items():
-        if (facts.record, facts.patience, facts.handoff) == ("no record", "impatient", "stranded"):
+        if (facts.record, facts.wait, facts.handoff) == ("no record", "has waited", "stranded"):
             is_copied = (facts.state, facts.copying, facts.time) == ("handing off", "being copied", "early")
             assert event == (None if is_copied else "nobody to hand off to"), facts
 

@@ -83,16 +83,18 @@ class AbsenceTracker:
         """Take note of whether the other members' states end the wait early."""
         self.is_cut_short = is_cut_short
 
-    def are_all_back(self, record: RingRecord, now: Instant, *, rarity: float = 1.0) -> bool:
+    def are_all_back(self, record: RingRecord, now: Instant, *, pause_factor: float = 1.0) -> bool:
         """Return whether every member reports this record, and knows that all are back. If not, keep asking.
 
-        `rarity` stretches the pauses between the ping rounds.
+        `pause_factor` stretches the pauses between the ping rounds.
         """
         if record.absence is None or self.away:
             self._progress.unwatch("absence")
             return False
         awaited = partial(self._unaware, record)
-        self._progress.watch("absence", record.version, ASK_FIRST_S * rarity, ASK_MAX_S * rarity, now, awaited=awaited)
+        self._progress.watch(
+            "absence", record.version, ASK_FIRST_S * pause_factor, ASK_MAX_S * pause_factor, now, awaited=awaited
+        )
         return not awaited()
 
     def _unaware(self, record: RingRecord) -> list[NodeId]:

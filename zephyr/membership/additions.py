@@ -13,7 +13,7 @@ from zephyr.gossip.swim import Swim
 from zephyr.membership.liveness import MemberLiveness
 from zephyr.membership.policy import Proposal
 from zephyr.membership.progress import RingProgress
-from zephyr.membership.turns import ANSWER_S, ASK_AGAIN_S, ProposalTurns, patience_for
+from zephyr.membership.turns import ANSWER_S, ASK_AGAIN_S, ProposalTurns, wait_factor_for
 from zephyr.protocol.events import Effect
 from zephyr.protocol.model import Instant, Member, NodeId
 from zephyr.ring.record import RingRecord
@@ -75,7 +75,7 @@ class MemberAdditions:
             self._asked_s = -inf
             return [], []
         first_s, last_s = min(self._newcomers_s.values()), max(self._newcomers_s.values())
-        scale = patience_for(len(record.places))
+        scale = wait_factor_for(len(record.places))
         pause_s = 0.0 if self._former.issuperset(newcomers) else JOIN_PAUSE_S * scale
         wait_s = JOIN_WAIT_MAX_S * scale
         is_complete = all(item in connected for item in newcomers)

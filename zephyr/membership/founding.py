@@ -27,7 +27,7 @@ from zephyr.membership.machines import new_place
 from zephyr.membership.majority_check import MajorityCheck
 from zephyr.membership.progress import RingProgress
 from zephyr.membership.removals import leaving_ids
-from zephyr.membership.turns import ANSWER_S, TURN_MAX_S, ProposalTurns, patience_for
+from zephyr.membership.turns import ANSWER_S, TURN_MAX_S, ProposalTurns, wait_factor_for
 from zephyr.protocol.identity import CLUSTER_ID_BYTES
 from zephyr.protocol.model import NO_RING, Instant, Member, NodeId
 from zephyr.ring.record import Place, ReplicationConfig, RingRecord, first_record
@@ -131,7 +131,7 @@ class RingFounder:
             return 0.0
         appeared = max(self._swim.size, 0 if self._etcd is None else len(self._etcd.registrations))
         if saved is None:
-            return FIRST_RING_WAIT_S * patience_for(appeared)
+            return FIRST_RING_WAIT_S * wait_factor_for(appeared)
         is_old = saved.cluster_version < self._swim.member.version_min
         return OLD_RING_WAIT_S if is_old and appeared == 1 else SAVED_RING_WAIT_S
 

@@ -234,7 +234,7 @@ class RingProposer:
         is_overdue = not self._turns.wait_until(absences.until_s, now)
         has_ended = (is_overdue and absences.may_expire) or absences.is_cut_short
         is_over = (has_ended and not self._majority.is_outvoted) or self.has_evictions
-        is_over = is_over or absences.are_all_back(record, now, rarity=self._turns.rarity(record))
+        is_over = is_over or absences.are_all_back(record, now, pause_factor=self._turns.pause_factor(record))
         is_lost = self._has_etcd_lost(record)
         if not ((hears_half or is_overdue) if is_lost else is_over):
             self._turns.withdraw()
@@ -269,7 +269,7 @@ class RingProposer:
             return True
         if self._turns.stands_by(record.ids, self._step_since_s, now):
             return False
-        pause_s = STEP_ASK_S * self._turns.rarity(record)
+        pause_s = STEP_ASK_S * self._turns.pause_factor(record)
         progress.watch("step", record.version, pause_s, pause_s, now, awaited=awaited)
         self._turns.schedule_ack_check(
             progress.asked_s if self._turns.wait_until(progress.deadline(), now) else now.monotonic_s, now

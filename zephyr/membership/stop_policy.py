@@ -41,7 +41,7 @@ AnyStopFact: TypeAlias = (
 )
 
 StopRecord: TypeAlias = Literal["", "absence", "full stop", "last stop again", "full stop without the silent"]
-Patience: TypeAlias = Literal["none", "short", "long", "short if it can hand off", "to the end"]
+WaitLimit: TypeAlias = Literal["none", "short", "long", "short if it can hand off", "to the end"]
 
 
 class StopFacts(NamedTuple):
@@ -63,7 +63,7 @@ class PlanRule(NamedTuple):
 
     when: tuple[AnyStopFact, ...]
     record: StopRecord
-    patience: Patience
+    wait_limit: WaitLimit
     obstacle: str
     """For operators. A name in braces stands for the sentence that describes that fact."""
 
@@ -114,7 +114,7 @@ def plan_rule_for(facts: StopFacts) -> PlanRule:
 StateFact: TypeAlias = Literal["deciding", "handing off"]
 RecordFact: TypeAlias = Literal["has a record", "no record"]
 """A plan that needs etcd counts as one without a record once etcd has failed."""
-PatienceFact: TypeAlias = Literal["patient", "impatient"]
+WaitFact: TypeAlias = Literal["may wait", "has waited"]
 """Whether the node still waits for the obstacle of its plan to pass."""
 HandoffFact: TypeAlias = Literal["cannot save", "stranded", "must try to hand off", "can hand off"]
 """Only a node with a state folder and data can save. It is stranded if nobody can take its data, or etcd fails. If etcd
@@ -130,7 +130,7 @@ class WayOutFacts(NamedTuple):
 
     state: StateFact
     record: RecordFact
-    patience: PatienceFact
+    wait: WaitFact
     handoff: HandoffFact
     copying: CopyingFact
     place: PlaceFact
@@ -140,25 +140,25 @@ class WayOutFacts(NamedTuple):
 class WayOutRule(NamedTuple):
     """One row of `WAYS_OUT`."""
 
-    when: tuple[StateFact | RecordFact | PatienceFact | HandoffFact | CopyingFact | PlaceFact | TimeFact, ...]
+    when: tuple[StateFact | RecordFact | WaitFact | HandoffFact | CopyingFact | PlaceFact | TimeFact, ...]
     event: Event | None
     """None: the node waits."""
 
 
 WAYS_OUT = (
-    WayOutRule(("has a record", "patient"), None),
+    WayOutRule(("has a record", "may wait"), None),
     WayOutRule(("has a record",), "may keep place"),
 
-    WayOutRule(("deciding", "patient"), None),
+    WayOutRule(("deciding", "may wait"), None),
     WayOutRule(("deciding", "stranded"), "nobody to hand off to"),
     WayOutRule(("deciding",), "must hand off"),
 
     # The node hands its data off. If that cannot end, it saves instead.
     WayOutRule(("cannot save", "out of time"), "handed off"),
     WayOutRule(("cannot save", "not being copied"), "handed off"),
-    WayOutRule(("stranded", "impatient", "not being copied"), "nobody to hand off to"),
-    WayOutRule(("stranded", "impatient", "late"), "nobody to hand off to"),
-    WayOutRule(("stranded", "impatient", "out of time"), "nobody to hand off to"),
+    WayOutRule(("stranded", "has waited", "not being copied"), "nobody to hand off to"),
+    WayOutRule(("stranded", "has waited", "late"), "nobody to hand off to"),
+    WayOutRule(("stranded", "has waited", "out of time"), "nobody to hand off to"),
     WayOutRule(("must try to hand off", "not being copied", "late"), "nobody to hand off to"),
     WayOutRule(("out of time", "in the ring"), "nobody to hand off to"),
     WayOutRule(("out of time",), "handed off"),

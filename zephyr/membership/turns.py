@@ -97,7 +97,7 @@ class ProposalTurns:
         is_last = not self._is_initiator() and self._members_ahead(ids) * TURN_S >= TURN_MAX_S
         return is_last and self.wait_until(since_s + TURN_MAX_S, now)
 
-    def rarity(self, record: RingRecord) -> int:
+    def pause_factor(self, record: RingRecord) -> int:
         """Return the factor by which this member pings less often than the first member in turn."""
         return 1 + 4 * self._members_ahead(record.ids)
 
@@ -106,6 +106,6 @@ class ProposalTurns:
         return sum(item < self._own_id and self._liveness.is_heard(item) for item in ids)
 
 
-def patience_for(member_count: int) -> float:
+def wait_factor_for(member_count: int) -> float:
     """Return the factor by which the waits for other members grow in a cluster of this size."""
     return max(1.0, member_count / JOIN_SCALE_MEMBERS)

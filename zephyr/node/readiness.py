@@ -23,7 +23,7 @@ from typing import Final
 from zephyr.config import MEMBERS_MAX, SLOTS, Settings
 from zephyr.membership.ownership import OwnershipLease
 from zephyr.membership.reconciler import Reconciler
-from zephyr.membership.turns import patience_for
+from zephyr.membership.turns import wait_factor_for
 from zephyr.node.saved_state import SavedState
 from zephyr.protocol.model import ClusterView, Instant, NodeId
 from zephyr.replication.coordinator import Coordinator
@@ -86,7 +86,7 @@ class Readiness:
             return
         if self._waits_for_others(view, now):
             awaited = partial(self._copying, view)
-            pause_max_s = LOOK_AROUND_MAX_S * patience_for(len(view.owners))
+            pause_max_s = LOOK_AROUND_MAX_S * wait_factor_for(len(view.owners))
             self._reconciler.progress.watch("readiness", None, LOOK_AROUND_FIRST_S, pause_max_s, now, awaited=awaited)
         else:
             self._reconciler.progress.unwatch("readiness")

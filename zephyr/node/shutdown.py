@@ -27,7 +27,7 @@ from zephyr.membership.stopping import (
     running_members,
     stop_refusal_reason,
 )
-from zephyr.membership.turns import patience_for
+from zephyr.membership.turns import wait_factor_for
 from zephyr.node.control import ControlPlane
 from zephyr.node.left_behind import remaining_members, slots_left_behind
 from zephyr.node.ring_installer import RingInstaller
@@ -302,12 +302,12 @@ class Shutdown:
         unsaved_bytes = 0 if plan.record is None else self._store.bytes_used
         is_late = times.is_past(LAST_CHANCE_SHARE, now_s)
         has_record = plan.record is not None and not (plan.needs_etcd and self._is_etcd_failing(now))
-        is_patient = bool(plan.obstacle) and not times.is_past(plan.patience, now_s, unsaved_bytes)
+        may_wait = bool(plan.obstacle) and not times.is_past(plan.wait_limit, now_s, unsaved_bytes)
         has_place = record is not None and record.place(self._settings.id) is not None
         facts = WayOutFacts(
             "deciding" if self.state == "deciding" else "handing off",
             "has a record" if has_record else "no record",
-            "patient" if is_patient else "impatient",
+            "may wait" if may_wait else "has waited",
             self._handoff_fact(),
             "being copied" if self._is_being_copied() else "not being copied",
             "in the ring" if has_place else "out of the ring",
@@ -465,7 +465,7 @@ class Shutdown:
         assert plan.record is not None
         if not plan.needs_etcd and self._is_etcd_failing(now):
             return self._control.impose(plan.record, now)
-        if now.monotonic_s < self._proposed_s + PROPOSE_AGAIN_S * patience_for(len(plan.record.places)):
+        if now.monotonic_s < self._proposed_s + PROPOSE_AGAIN_S * wait_factor_for(len(plan.record.places)):
             return []
         self._proposing_s, self._proposed_s = min(self._proposing_s, now.monotonic_s), now.monotonic_s
         return self._control.amend(plan.record, now)

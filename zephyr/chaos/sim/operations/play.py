@@ -22,12 +22,12 @@ from zephyr.chaos.sim.operations.sides import SideJudge
 from zephyr.chaos.sim.operations.steps import (
     BRIEF_FAULTS,
     LASTING_PHASES,
-    PATIENT_ACTIONS,
     SETTLED,
     SILENCES,
     SPLITS,
     STOPPING,
     SUSPENSIONS,
+    WAITING_ACTIONS,
     Cluster,
     Sequence,
     Step,
@@ -48,7 +48,7 @@ QUIET_S: Final = 5.0
 each timeout of `settings_for` that changes the ring."""
 SETTLE_MAX_S: Final = 60.0
 BRIEF_S: Final = 0.7
-"""A phase lasts this long after a signal: until the node has begun to decide, but not until it loses patience."""
+"""A phase lasts this long after a signal: until the node has begun to decide, but not until it stops waiting."""
 UNNOTICED_S: Final = 0.6
 """A brief fault outlasts the requests that wait for its node, but is too short for a removal or the end of a lease."""
 AGED_S: Final = 2.0
@@ -211,7 +211,7 @@ class Play:
         steps += [
             step._replace(is_lasting=True)
             for step in steps
-            if step.action in PATIENT_ACTIONS and self._moment in LASTING_PHASES
+            if step.action in WAITING_ACTIONS and self._moment in LASTING_PHASES
         ]
         return [step._replace(moment=self._moment) for step in steps]
 
@@ -248,7 +248,7 @@ class Play:
         world.record("operator", str(step))
         self._sides.note_action(self.record if step.action in SILENCES else None)
         self._take(step)
-        if step.action in PATIENT_ACTIONS and step.moment in LASTING_PHASES:
+        if step.action in WAITING_ACTIONS and step.moment in LASTING_PHASES:
             self._release_s = world.now_s + (world.settings.drain_timeout if step.is_lasting else BRIEF_S)
         else:
             world.release()

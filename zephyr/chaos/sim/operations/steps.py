@@ -31,7 +31,7 @@ ACTIONS_ON_ONE: Final = ("term", "kill", "start", "drain", "cut-etcd", "pause", 
 ACTIONS_ON_ALL: Final = (
     "term-all", "stop", "start-all", "add", "etcd-stop", "etcd-start", "resume", "heal", "evict", "nothing",
 )  # fmt: skip
-PATIENT_ACTIONS: Final = ("term", "term-all", "stop")
+WAITING_ACTIONS: Final = ("term", "term-all", "stop")
 """The actions after which a node may wait for the end of a phase."""
 
 SETTLED: Final = "settled"
@@ -45,7 +45,7 @@ STOPPING: Final = "stopping"
 """A node has had its signal, and has not exited."""
 PHASES: Final = (LOADING, CHECKING, FETCHING, COPY, SWITCH, STOPPING)
 LASTING_PHASES: Final = (CHECKING, FETCHING, COPY, SWITCH)
-"""The phases that can outlast the patience of a node that stops."""
+"""The phases that can outlast the wait limit of a node that stops."""
 
 
 class Cluster(NamedTuple):
