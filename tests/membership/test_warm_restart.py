@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from zephyr.config import MEMBERS_MAX, Settings
-from zephyr.membership.stop_rivals import uphold_own_stop, uphold_stop
+from zephyr.membership.concurrent_records import uphold_own_stop, uphold_stop
 from zephyr.membership.warm_restart import WarmRestart
 from zephyr.protocol.events import Departure
 from zephyr.protocol.member import EPOCH_MAX

@@ -30,14 +30,14 @@ def test_a_forgotten_promise_counts_for_all_keys():
 
 def test_a_promise_and_its_rival_move_to_the_next_generation_together():
     promises = Promises()
-    rival, own, later = (bytes([clock]) * 8 + tag * 8 for clock, tag in ((1, b"r"), (2, b"o"), (3, b"o")))
-    promises.add(b"key", rival)
+    concurrent_ballot, own, later = (bytes([clock]) * 8 + tag * 8 for clock, tag in ((1, b"r"), (2, b"o"), (3, b"o")))
+    promises.add(b"key", concurrent_ballot)
     promises.add(b"key", own)
     for number in range(GENERATION_KEYS_MAX):
         promises.add(b"key-%d" % number, version(number))
-    assert (promises.of(b"key"), promises.rival(b"key", own)) == (own, rival)
+    assert (promises.of(b"key"), promises.concurrent_ballot(b"key", own)) == (own, concurrent_ballot)
     promises.add(b"key", later)
-    assert (promises.of(b"key"), promises.rival(b"key", later)) == (later, rival)
+    assert (promises.of(b"key"), promises.concurrent_ballot(b"key", later)) == (later, concurrent_ballot)
 
 
 @pytest.mark.parametrize(
@@ -55,9 +55,9 @@ def test_two_nodes_are_each_others_rivals(tags):
     promises = Promises()
     first, second = (bytes([clock]) * 8 + tag * 8 for clock, tag in enumerate(tags))
     promises.add(b"key", first)
-    assert promises.rival(b"key", first) == b""
+    assert promises.concurrent_ballot(b"key", first) == b""
     promises.add(b"key", second)
-    assert (promises.rival(b"key", first), promises.rival(b"key", second)) == (second, first)
+    assert (promises.concurrent_ballot(b"key", first), promises.concurrent_ballot(b"key", second)) == (second, first)
 
 
 @pytest.mark.parametrize(("stored", "remaining"), [(4, 5), (5, 0), (6, 0)])

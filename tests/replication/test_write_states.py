@@ -236,7 +236,7 @@ def test_an_unconfirmed_proposal_is_written_again_only_over_what_it_has_built_on
         proposal.is_unconfirmed = True
         is_untouched = found in ballots or (found == base and mark < ballots[0])
         expected = Recovery.WRITE_AGAIN if is_untouched else Recovery.INQUIRE
-        assert proposal.recovery(found, mark, had_no_rival=True) is expected
+        assert proposal.recovery(found, mark, ran_alone=True) is expected
 
 
 def test_the_order_of_owners_and_of_answers_does_not_matter():
@@ -247,13 +247,13 @@ def test_the_order_of_owners_and_of_answers_does_not_matter():
         assert len(steps) == 1
 
 
-@pytest.mark.parametrize("had_no_rival", [False, True])
-def test_a_recovering_round_neither_repeats_its_updates_nor_undoes_what_came_later(had_no_rival):
+@pytest.mark.parametrize("ran_alone", [False, True])
+def test_a_recovering_round_neither_repeats_its_updates_nor_undoes_what_came_later(ran_alone):
     base, ballots = b"2", [b"4", b"6"]
     for found, mark in product([b"", *[b"%d" % number for number in range(1, 8)]], [b"", b"1", b"3", b"5", b"7"]):
-        step = Proposal(base, b"", [], ballots).recovery(found, mark, had_no_rival=had_no_rival)
+        step = Proposal(base, b"", [], ballots).recovery(found, mark, ran_alone=ran_alone)
         is_untouched = found in ballots or (found == base and mark < ballots[0])
-        assert (step is Recovery.INQUIRE) == (not is_untouched and not had_no_rival)
+        assert (step is Recovery.INQUIRE) == (not is_untouched and not ran_alone)
         if step is Recovery.WRITE_AGAIN and found not in ballots:
             assert max(found, mark) < ballots[-1], "nothing newer is overwritten"
         if step is Recovery.SUCCEED:

@@ -49,7 +49,7 @@ class Absence(Struct, frozen=True, omit_defaults=True):
 
     @property
     def stop(self) -> str:
-        """The identity of this stop. Rival records that stop the same processes agree on it."""
+        """The identity of this stop. Concurrent records that stop the same processes agree on it."""
         return blake2b(msgspec.json.encode(self.lives), digest_size=8).hexdigest()
 
     def epoch_of(self, node_id: NodeId) -> int | None:

@@ -380,7 +380,7 @@ def test_a_wipe_excuses_a_founder_only_until_etcd_has_a_ring_again(is_wiped_agai
         cluster.etcd.pairs = {}  # A node that overlooks the ring in etcd would act the same.
     cluster.start("n2")
     until(cluster, watch, lambda: cluster.is_serving(["n2"]))
-    assert bool(watch.rivals.of_strangers) == is_wiped_again
+    assert bool(watch.other_clusters.of_strangers) == is_wiped_again
 
 
 # --- stale values and reports -----------------------------------------------------------------------------

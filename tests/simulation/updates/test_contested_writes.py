@@ -392,7 +392,7 @@ MUTANTS = {
         test_a_flush_removes_a_value_that_is_updated_while_the_mark_is_on_its_way,
     ),
     "a recovering round gives up": (
-        lineage.LineageQuery, "excludes_rivals", lambda *_: False,
+        lineage.LineageQuery, "excludes_concurrent_rounds", lambda *_: False,
         test_a_round_that_a_flush_interrupts_succeeds_and_leaves_nothing_of_the_old_value,
     ),
 }  # fmt: skip

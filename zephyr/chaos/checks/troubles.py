@@ -76,9 +76,9 @@ class Troubles:
             return True
         if self._accidents.touch(*period):
             return True
-        return call.outcome == "info" and self.faults.touch(*period) and self._has_rival(call)
+        return call.outcome == "info" and self.faults.touch(*period) and self._has_concurrent_write(call)
 
-    def _has_rival(self, call: Call) -> bool:
+    def _has_concurrent_write(self, call: Call) -> bool:
         """Return whether another call may have changed the key meanwhile."""
         return any(
             other.invoked_s <= call.completed_s and other.completed_s >= call.invoked_s

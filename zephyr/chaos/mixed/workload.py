@@ -102,7 +102,7 @@ class Workload:
         if share < FLUSH_SHARE + RACE_SHARE and not collection_of(key):
             return [self._hand_out(key), self._later(self._take(key), SPREAD_S / 2)]
         if share > 1 - MOVE_SHARE and self._is_simulated:
-            return [self._keep_alive(key), self._later(self._move(key), 4 * SPREAD_S), self._rival_of_move(key)]
+            return [self._keep_alive(key), self._later(self._move(key), 4 * SPREAD_S), self._write_during_move(key)]
         kinds: dict[Callable[[str], Client], int] = {
             self._read: 4, self._write: 5, self._update: 7, self._remove: 3, self._watch: 2, self._lock: 1,
             self._compare_and_set: 0 if split_key(key)[0] else 2,
@@ -238,7 +238,7 @@ class Workload:
         if self._rng.random() < 0.6:
             yield from self._ask(step[1], ("del",))
 
-    def _rival_of_move(self, key: str) -> Client:
+    def _write_during_move(self, key: str) -> Client:
         """Use one of the two keys of `_move` at the same time."""
         new = moved(key)
         name = self._renaming()

@@ -25,7 +25,7 @@ a batch of updates, and plain writes change the same keys without Paxos. Start w
 
 These let a coordinator take an update from a silent owner. Start with `takeover`.
 
-    abstention     keeps a proposer's own vote, so that rival rounds leave nothing in doubt
+    abstention     keeps a proposer's own vote, so that concurrent rounds leave nothing in doubt
     forwards         has the formats of a forward's id, and of the receipts in an accept
     offered        follows a forward at its coordinator
     witness        serves accepts with receipts, and fences

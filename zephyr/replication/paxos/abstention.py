@@ -1,8 +1,8 @@
-"""Abstention: while a proposer waits for its first acknowledgement, its replica promises nothing to rivals.
+"""Abstention: while a proposer waits for its first acknowledgement, its replica promises nothing to concurrent rounds.
 
-The proposer stores its record last. A promise to a rival before then would cost it its own vote, and leave its
+The proposer stores its record last. A promise to a concurrent round before then would cost it its own vote, and leave its
 proposal in doubt. With that vote safe and three owners, one acknowledgement decides a round, and two refusals prove
-that nobody has the record. So rival rounds cause retries, and no unknown outcomes (docs/internals/write-protocol.md).
+that nobody has the record. So concurrent rounds cause retries, and no unknown outcomes (docs/internals/write-protocol.md).
 """
 
 from math import inf
@@ -36,7 +36,7 @@ class Abstentions:
         """Close the fast path of a key for a while.
 
         If one peer refuses a fast accept and the other hangs, the outcome is unknown. And a replica whose rounds all
-        take that path abstains without a break, so that a rival would starve.
+        take that path abstains without a break, so that a concurrent round would starve.
         """
         self._contended.pop(hash(key), None)
         self._contended[hash(key)] = now.monotonic_s + CONTENDED_S

@@ -46,12 +46,12 @@ class LineageQuery(QuorumJob[ReadRequest]):
         """The owners know all rounds and writes above this version."""
         self.unfulfilled: Version = b""
         """The highest ballot with another signature whose round may have left the key as it was."""
-        self._rival: Version = b""
+        self._concurrent_ballot: Version = b""
         self._recall = Recall(read.request.key, read.ballot, versions)
 
-    def excludes_rivals(self, version: Version) -> bool:
+    def excludes_concurrent_rounds(self, version: Version) -> bool:
         """Return whether no other node has run a round of the key after the one with this version."""
-        return max(self.horizon, self._rival) < version
+        return max(self.horizon, self._concurrent_ballot) < version
 
     def admit(self, _placement: ReplicaPlacement) -> Outcome | None:
         """Refuse nothing, because any ring's members remember what they saw."""
@@ -71,8 +71,11 @@ class LineageQuery(QuorumJob[ReadRequest]):
         """Add what an owner remembers."""
         if isinstance(reply, Recalled):
             self.origins.update(reply.origins)
-            self.horizon, self._rival = max(self.horizon, reply.horizon), max(self._rival, reply.rival)
-            self.unfulfilled = max(self.unfulfilled, reply.unfulfilled or max(reply.horizon, reply.rival))
+            self.horizon, self._concurrent_ballot = (
+                max(self.horizon, reply.horizon),
+                max(self._concurrent_ballot, reply.concurrent_ballot),
+            )
+            self.unfulfilled = max(self.unfulfilled, reply.unfulfilled or max(reply.horizon, reply.concurrent_ballot))
         else:
             self.horizon = self.unfulfilled = VERSION_MAX
 

@@ -29,7 +29,7 @@ class _PromiseBucket:
     def __init__(self) -> None:
         self.versions: dict[int, Version] = {}
         """Hash of the key -> promised ballot."""
-        self.rivals: dict[int, Version] = {}
+        self.concurrent_ballots: dict[int, Version] = {}
         """Hash of the key -> the highest promise to another node than the one that has the current promise."""
 
 
@@ -68,23 +68,23 @@ class Promises:
         before = young.versions.get(key_hash)
         if before is None:
             before = old.versions.pop(key_hash, version)
-            if key_hash in old.rivals:
-                young.rivals[key_hash] = old.rivals.pop(key_hash)
+            if key_hash in old.concurrent_ballots:
+                young.concurrent_ballots[key_hash] = old.concurrent_ballots.pop(key_hash)
         young.versions[key_hash] = max(version, before)
         self.highest = max(self.highest, version)
         if version_tag(before) != version_tag(version):
-            young.rivals[key_hash] = max(min(version, before), young.rivals.get(key_hash, b""))
+            young.concurrent_ballots[key_hash] = max(min(version, before), young.concurrent_ballots.get(key_hash, b""))
         if len(young.versions) >= GENERATION_KEYS_MAX:
             self._forgotten = max(self._forgotten, max(old.versions.values(), default=b""))
             self._young, self._old = _PromiseBucket(), young
 
-    def rival(self, key: Key, ballot: Version) -> Version:
+    def concurrent_ballot(self, key: Key, ballot: Version) -> Version:
         """Return the highest ballot that may have been promised to another node than the one that stamped `ballot`."""
         key_hash = hash(key)
         generation = self._young if key_hash in self._young.versions else self._old
         version = generation.versions.get(key_hash, b"")
         if version_tag(version) == version_tag(ballot):
-            version = generation.rivals.get(key_hash, b"")
+            version = generation.concurrent_ballots.get(key_hash, b"")
         return max(version, self._forgotten)
 
     def of(self, key: Key) -> Version:

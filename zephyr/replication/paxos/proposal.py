@@ -18,7 +18,7 @@ class Recovery(Enum):
     WRITE_TOMBSTONE = auto()
     SUCCEED = auto()
     INQUIRE = auto()
-    """Ask the owners whether there was a rival proposer. If they have been asked, end all updates as unknown."""
+    """Ask the owners whether there was a concurrent proposer. If they have been asked, end all updates as unknown."""
 
 
 class Proposal:
@@ -47,15 +47,17 @@ class Proposal:
             self.record = ballot + self.record[VERSION_BYTES:]
         self.ballots.append(ballot)
 
-    def recovery(self, found: Version, mark: Version, *, had_no_rival: bool) -> Recovery:
+    def recovery(self, found: Version, mark: Version, *, ran_alone: bool) -> Recovery:
         """Return what to do after a read that has found this version, and this version floor of a ghost or a flush.
 
-        `had_no_rival`: it is certain that no other node has run a round of the key since the first ballot.
+        `ran_alone`: it is certain that no other node has run a round of the key since the first ballot.
         """
         if self.follows(found, mark):
             return Recovery.WRITE_AGAIN
-        if self.is_unconfirmed or not had_no_rival:
-            return Recovery.INQUIRE  # A rival may have built on the record, or may have overwritten it unseen.
+        if self.is_unconfirmed or not ran_alone:
+            return (
+                Recovery.INQUIRE
+            )  # A concurrent round may have built on the record, or may have overwritten it unseen.
         if found > self.ballots[-1]:
             # That is a plain write, which counts as having come just after the round.
             return Recovery.INQUIRE if self.needs_receipts and not self.has_witness else Recovery.SUCCEED

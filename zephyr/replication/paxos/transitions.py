@@ -8,7 +8,7 @@
     backing off   the end of a pause, or another ring                        the end of the pause
     preparing     the promises of a quorum                                   the read
     evaluating    memory, time, a lineage query, or its next time slice      the read and the query
-    recovering    memory, time, or a lineage query about rivals              the same, and the in-doubt proposal
+    recovering    memory, time, or a lineage query about concurrent rounds              the same, and the in-doubt proposal
     accepting     the acknowledgements of a quorum                           the read and the proposal
 
 Each state ends in time by itself, and nothing else changes it. So no reply and no timer finds a round in another state
@@ -56,7 +56,7 @@ TRANSITIONS: Final[dict[Name, dict[Name, str]]] = {
     "accepting": {
         "ended": "a quorum has the record, there is no quorum, or no retry is left",
         "ready": "no peer confirms the fast path, an offer is fenced, or the ring has changed",
-        "backing off": "a rival has a higher ballot, or the ring is about to change",
+        "backing off": "a concurrent round has a higher ballot, or the ring is about to change",
     },
     "ended": {},
 }

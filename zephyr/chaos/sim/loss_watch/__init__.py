@@ -6,7 +6,7 @@ Start with `watch`.
 - `lives`: what has become of each process, and so why its copies have gone.
 - `copies`: which nodes have a write, and the cause of each copy that is missing.
 - `standing`: which owners of a slot are trusted, and so who decides it after a loss.
-- `rival_rings`: clusters that are founded beside or after another.
+- `concurrent_clusters`: clusters that are founded beside or after another.
 - `reports`: the slots that the cluster must report, and those that it may.
 """
 

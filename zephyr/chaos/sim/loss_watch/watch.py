@@ -10,10 +10,10 @@ from math import inf
 from typing import Final
 
 from zephyr.chaos.checks.excuses import Anomaly, Excuse, Fact, excuse_for, needs_report
+from zephyr.chaos.sim.loss_watch.concurrent_clusters import ConcurrentClusters
 from zephyr.chaos.sim.loss_watch.copies import LOST, NO_CAUSE, Cause, Copies
 from zephyr.chaos.sim.loss_watch.lives import NO_OWNER_STAYED, STOP_MISSED, Life
 from zephyr.chaos.sim.loss_watch.reports import Reports
-from zephyr.chaos.sim.loss_watch.rival_rings import RivalRings
 from zephyr.chaos.sim.loss_watch.standing import Standing, is_loading
 from zephyr.chaos.sim.simulator import Simulation
 from zephyr.membership.removals import leaving_ids
@@ -41,7 +41,7 @@ class LossWatch:
         self.excuses: set[Excuse] = set()
         """The rows that wrong answers have needed."""
         self.reports = Reports(simulation)
-        self.rivals = RivalRings(simulation)
+        self.other_clusters = ConcurrentClusters(simulation)
         self._simulation = simulation
         self._rings: tuple[Ring, ...] = (build_ring((), 1, 1),)
         """Those of the record. The first is the one whose owners are read."""
@@ -70,7 +70,7 @@ class LossWatch:
         self.look()
         if (life := self._lives.get(node_id)) is not None and life.is_over:
             life.is_file_spoiled = True
-        self.rivals.note_spoiled_file(node_id)
+        self.other_clusters.note_spoiled_file(node_id)
         self._lose(node_id, LOST)
         self.follow()
 
@@ -148,7 +148,7 @@ class LossWatch:
         simulation = self._simulation
         awake = {host: item.node for host, item in simulation.nodes.items() if item.resumes_s <= simulation.now_s}
         records = {host: node.record for host, node in awake.items() if node.record is not None}
-        for cluster, fact in self.rivals.look(records):
+        for cluster, fact in self.other_clusters.look(records):
             self.reports.forget(cluster)
             for copies in self.copies.values():
                 copies.facts |= {fact} if copies.cluster == cluster else set()

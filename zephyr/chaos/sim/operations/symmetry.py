@@ -32,7 +32,7 @@ class Symmetry:
         world, watch, record = self._world, self._watch, self._watch.record
         absence = None if record is None or record.absence is None else record.absence.is_full_stop
         nodes = tuple(sorted(map(self.describe, world.ids)))
-        keys = any(item.is_weak for item in watch.copies.values()), bool(watch.rivals.of_strangers)
+        keys = any(item.is_weak for item in watch.copies.values()), bool(watch.other_clusters.of_strangers)
         return moment, world.etcd_up, record and record.step, absence, nodes, keys
 
     def describe(self, node_id: NodeId) -> str:

@@ -1,8 +1,8 @@
-"""Upholds a full stop against a rival: a ring record that another member has made without knowing of the stop.
+"""Upholds a full stop against a concurrent record: a ring record that another member has made without knowing of the stop.
 
 A node that cannot reach etcd records a full stop by itself, while others may still write to etcd. The nodes that use
-such a stop save and exit, so it cannot be taken back. If a rival has the higher version, the stop is therefore added to
-the rival. All nodes derive the same record.
+such a stop save and exit, so it cannot be taken back. If a concurrent record has the higher version, the stop is therefore added to
+the concurrent record. All nodes derive the same record.
 """
 
 import dataclasses
@@ -14,23 +14,23 @@ from zephyr.ring.record import RingRecord
 
 
 def uphold_stop(stop: RingRecord, other: RingRecord, own_id: NodeId) -> RingRecord:
-    """Return the other record, with the full stop if it is a rival that still writes to this member in the stop's ring.
+    """Return the other record, with the full stop if it is a concurrent record that still writes to this member in the stop's ring.
 
     A record of the same number cannot follow the stop. Neither can a change that still reads from the stop's ring,
     because the stop ends only when all have returned or some have lost their places. The caller has not returned.
 
-    Members that the rival has lost stay out, because they may have missed writes.
+    Members that the concurrent record has lost stay out, because they may have missed writes.
     """
     is_concurrent = other.number == stop.number or (other.step == "copy" and other.holders[:2] == stop.holders[:2])
-    is_rival = is_concurrent and other.full_stop is None and other.cluster_id == stop.cluster_id
-    if stop.full_stop is None or not is_rival:
+    is_unaware = is_concurrent and other.full_stop is None and other.cluster_id == stop.cluster_id
+    if stop.full_stop is None or not is_unaware:
         return other
-    for rival in other, before_switch(other):
-        places, config, lost = rival.holders
+    for concurrent in other, before_switch(other):
+        places, config, lost = concurrent.holders
         remaining = tuple(place for place in stop.places if place.id not in lost)
-        if (places, config) == (remaining, stop.config) and own_id in rival.holder_ids:
+        if (places, config) == (remaining, stop.config) and own_id in concurrent.holder_ids:
             lives = tuple(item for item in stop.full_stop.lives if item.id not in lost)
-            return rival.with_absence(stop.by, stop.why, replace(stop.full_stop, lives=lives))
+            return concurrent.with_absence(stop.by, stop.why, replace(stop.full_stop, lives=lives))
     return other
 
 

@@ -18,7 +18,7 @@ from zephyr.protocol.model import NodeId
 from zephyr.ring.record import RingRecord
 
 
-class RivalRings:
+class ConcurrentClusters:
     """The clusters of one simulation, each known by the time at which it was founded."""
 
     def __init__(self, simulation: Simulation) -> None:
