@@ -88,12 +88,12 @@ def test_a_client_whose_writes_may_be_weak_stays_with_a_silent_node(model, weakn
     assert cluster.run(cluster.client.incr("n"), after(1, cluster.client.incr("n"))) == [0, 0]
 
 
-@pytest.mark.parametrize(("options", "roll_calls"), [({"retries": 3}, 0), ({}, 1)])
-def test_a_client_with_one_address_checks_nothing(model, options, roll_calls):
+@pytest.mark.parametrize(("options", "health_probes"), [({"retries": 3}, 0), ({}, 1)])
+def test_a_client_with_one_address_checks_nothing(model, options, health_probes):
     cluster = model(3, "0.test", **options)
     slow(cluster, 0, 3)
     write(cluster, 50)
-    assert cluster.asked("/") == {0: 50 + roll_calls}
+    assert cluster.asked("/") == {0: 50 + health_probes}
 
 
 @pytest.mark.parametrize("history", ["one slow write", "all were slow", "another node has paused"])

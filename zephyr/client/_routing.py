@@ -24,8 +24,8 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 
 from zephyr.client._addresses import Address
+from zephyr.client._health_probe import HealthProbe
 from zephyr.client._hedging import HedgeBudget, Latency
-from zephyr.client._roll_call import RollCall
 from zephyr.client._topology import NodeFacts, Quorums, SlotMap, slot_of
 from zephyr.client._write_watch import WriteWatch
 from zephyr.client.errors import ClientError
@@ -59,7 +59,7 @@ START_OVER_MAX_S = 1.0
 
 
 class Router:
-    """Adds owners, hedges, the watch over writes and the roll call to the failover order."""
+    """Adds owners, hedges, the watch over writes and the health probe to the failover order."""
 
     def __init__(self, urls: Sequence[Url], credentials: Mapping[str, str], *, is_shuffled: bool) -> None:
         self._nodes = Nodes(urls, is_shuffled=is_shuffled)
@@ -70,7 +70,7 @@ class Router:
         self._of_keys, self._of_batches, self._of_scans = Latency(), Latency(), Latency()
         self._budget = HedgeBudget()
         self._writes = WriteWatch(self._nodes, self._quorums, self._ask_facts)
-        self.roll_call = RollCall(self.table)
+        self.health_probe = HealthProbe(self.table)
         self._slots: SlotMap | None = None
         self._owners: tuple[list[Address | None], Sequence[int]] = [], ()
         """Nodes in the failover order of the last survey, and for each slot the position of its first owner there.
@@ -85,7 +85,7 @@ class Router:
         """Get a response from some node. Raises ClientError."""
         if attempts.request.is_write:
             self._quorums.note_write(attempts.request.target)
-        return self.roll_call.bound(self._nodes.exchange(attempts, self._round), attempts)
+        return self.health_probe.bound(self._nodes.exchange(attempts, self._round), attempts)
 
     def note_cold_start(self) -> None:
         """Keep the next reads at the home node. A new event loop has no connections, and may serve only one request."""

@@ -11,7 +11,7 @@ then depends on what the failure proves:
     504, a proxy's 5xx              unknown     the same, within `retries`
 
 After the last node, the client pauses and starts over, within `retries` and `max_wait`. While no address
-answers at all, `zephyr.client._roll_call` ends the request sooner.
+answers at all, `zephyr.client._health_probe` ends the request sooner.
 
 A node that gave no response, or a 5xx, comes last until it has answered a probe. A node that is picked anew must answer
 one too, before the client moves to it. Probes run beside the requests, so no request waits for a node that they test.

@@ -40,7 +40,7 @@ class ModelCluster:
         self.lookup_s = 0
         self.requests = []
         self._events, self._order = [], itertools.count()
-        for module in ("failover", "_routing", "_roll_call", "_write_watch", "_outage", "_fills"):
+        for module in ("failover", "_routing", "_health_probe", "_write_watch", "_outage", "_fills"):
             monkeypatch.setattr(f"zephyr.client.{module}.monotonic_s", lambda: self.now_s)
         monkeypatch.setattr("zephyr.client.failover._RANDOM.sample", lambda items, _: sorted(items, key=str))
         forms = {"addresses": "127.0.1.{}", "names": "{}.test"}

@@ -6,7 +6,7 @@ A slow failure opens a circuit breaker of `zephyr.client._outage`: that of the r
     the reads'       is a miss at once                                 is brief
     the writes'      is brief if no address has answered since         is brief
 
-A *brief* call ends after half a second, unless some address answers (`zephyr.client._roll_call`). Writes never bypass
+A *brief* call ends after half a second, unless some address answers (`zephyr.client._health_probe`). Writes never bypass
 the cluster without asking: a deletion that was not even tried would leave an old value behind, although the cluster
 may be back. Errors of the setup, such as a wrong token, are raised.
 """
@@ -18,8 +18,8 @@ import math
 import weakref
 from collections.abc import Callable, Sequence
 
+from zephyr.client._health_probe import one_wait
 from zephyr.client._outage import PROBE_KEY, SLOW_SHARE, Outage
-from zephyr.client._roll_call import one_wait
 from zephyr.client.blocking import Client
 from zephyr.client.django._errors import OUTAGES
 from zephyr.client.django._values import TOO_LARGE
@@ -59,7 +59,7 @@ class Tolerance:
         if not is_bypassed:
             since_s, outages = monotonic_s(), self._outages
             try:
-                if not (outages.of_writes.is_open and outages.operations.nodes.roll_call.is_unanswered):
+                if not (outages.of_writes.is_open and outages.operations.nodes.health_probe.is_unanswered):
                     return call()
                 with one_wait(is_brief=True):
                     return call()
@@ -109,7 +109,7 @@ class Tolerance:
         if not isinstance(error, OutcomeUnknownError) or error.status is not None:
             return False
         has_waited_once = monotonic_s() < since_s + 2 * operations.timeout_s
-        return has_waited_once and operations.nodes.roll_call.heard_s() > since_s + operations.timeout_s * SLOW_SHARE
+        return has_waited_once and operations.nodes.health_probe.heard_s() > since_s + operations.timeout_s * SLOW_SHARE
 
     def _open_if_slow(self, outage: Outage, name: bytes, since_s: float) -> None:
         self._client._run(outage.open_if_slow(name, monotonic_s() - since_s))  # noqa: SLF001

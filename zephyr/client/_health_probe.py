@@ -1,10 +1,10 @@
 """Ends a request early while no address answers (docs/internals/decisions/client.md#the-cost-of-an-outage).
 
 Waiting for each address in each round would take minutes. So when the client has heard nothing for a while, it begins
-a *roll call*: it probes all addresses at once, each on a new connection, and repeats that while a request waits. Any
-response ends the roll call, whatever its status, and whichever request it belongs to.
+a *health probe*: it probes all addresses at once, each on a new connection, and repeats that while a request waits. Any
+response ends the health probe, whatever its status, and whichever request it belongs to.
 
-    the last attempt     the roll call                                      the request
+    the last attempt     the health probe                                      the request
     has not timed out    in any state                                       goes on
     has timed out        has ended, or has room for another attempt         goes on
     has timed out        has less time left than an attempt may take        waits for it
@@ -14,7 +14,7 @@ No attempt is ever interrupted, so a slow transfer goes on, and the usual rules 
 
 Some calls are several requests, such as a lock's write and the read that settles its outcome. Within `one_wait`, a
 request goes on with the silence in which the one before it has timed out. A *brief* call, which is for a known outage,
-begins with its roll call, and sends nothing unless an address answers. So it leaves no write behind in a hung node.
+begins with its health probe, and sends nothing unless an address answers. So it leaves no write behind in a hung node.
 """
 
 from __future__ import annotations
@@ -47,9 +47,9 @@ from zephyr.system.clock import monotonic_s
 
 SILENCE_TIMEOUTS = 2
 FIRST_WAVE_SHARE = 0.1
-"""A request that has heard nothing for this share of its timeout begins a roll call. Otherwise its timeout does."""
+"""A request that has heard nothing for this share of its timeout begins a health probe. Otherwise its timeout does."""
 REQUESTS_PER_EARLY_PROBE = 100
-"""After a slow response, roll calls wait for a timeout for a while. Slow nodes would otherwise get many probes."""
+"""After a slow response, health probes wait for a timeout for a while. Slow nodes would otherwise get many probes."""
 PROBES_PER_TIMEOUT = 8
 """The rate of probes, although each address gets one per timeout. A proxy may lead each to another node."""
 TRANSFER_TIMEOUTS = 1.5
@@ -106,11 +106,11 @@ class _Wave:
 
     def __init__(self, wait: _Wait) -> None:
         self.wait = wait
-        self.hopes: set[object] = {self}
+        self.pending: set[object] = {self}
         """The probes and lookups that have not failed, and the wave itself until it has begun them all."""
 
 
-class RollCall:
+class HealthProbe:
     """The probes of one client. Each waiting request drives them, so a fork or a closed event loop stops nothing."""
 
     def __init__(self, table: AddressTable) -> None:
@@ -121,7 +121,7 @@ class RollCall:
 
     @property
     def is_unanswered(self) -> bool:
-        """Whether no address has answered since the last roll call began."""
+        """Whether no address has answered since the last health probe began."""
         return self.heard_s() < self._began_s
 
     def bound(self, steps: Steps[Response], attempts: Attempts) -> Steps[Response]:
@@ -191,7 +191,7 @@ class RollCall:
         """Take the steps of a brief call's request if some address answers. The call is then an ordinary one."""
         wave = None
         while self.heard_s() < call.began_s - BRIEF_S:
-            if monotonic_s() >= call.began_s + BRIEF_S or (wave is not None and not wave.hopes):
+            if monotonic_s() >= call.began_s + BRIEF_S or (wave is not None and not wave.pending):
                 raise UnreachableError("the cluster is still unavailable: no address has answered, so nothing was sent")
             wave = wave or (yield from self._brief_wave_since(call.began_s))
             yield Pause(BRIEF_POLL_S)
@@ -203,7 +203,7 @@ class RollCall:
         wave, now_s = self._brief_wave, monotonic_s()
         if wave.wait.since_s >= began_s:
             return wave
-        if wave.hopes and now_s < wave.wait.since_s + BRIEF_WAVE_GAP_S:
+        if wave.pending and now_s < wave.wait.since_s + BRIEF_WAVE_GAP_S:
             return None
         self._brief_wave = wave = _Wave(_Wait(BRIEF_S / CONNECT_SHARE / SILENCE_TIMEOUTS, now_s))
         yield from self._probe_all(wave)
@@ -245,26 +245,26 @@ class RollCall:
             for address in addresses:
                 yield self._probe(host, address.ip, wave)
             if not host.is_literal:  # The name may be new, or have moved.
-                wave.hopes.add(host)
+                wave.pending.add(host)
                 yield Background(self._probe_new_addresses(host, addresses, wave))
-        wave.hopes.discard(wave)
+        wave.pending.discard(wave)
 
     def _probe_new_addresses(self, host: Host, known: tuple[Address, ...], wave: _Wave) -> Steps[None]:
         found = yield Resolve(host.url, SILENCE_TIMEOUTS * wave.wait.timeout_s, partial(self._table.learn, host))
         for ip in () if isinstance(found, Failed) else set(found) - {address.ip for address in known}:
             yield self._probe(host, ip, wave)
-        wave.hopes.discard(host)
+        wave.pending.discard(host)
 
     def _probe(self, host: Host, ip: str, wave: _Wave) -> Probe:
         request = PROBE._replace(timeout_s=SILENCE_TIMEOUTS * wave.wait.timeout_s)
         probe = Send(host.url, ip, request, needs_new_connection=True)
-        wave.hopes.add(id(probe))
+        wave.pending.add(id(probe))
         return Probe(probe, partial(self._note, probe, wave))
 
     def _note(self, probe: Send, wave: _Wave, result: object) -> None:
         wait = wave.wait
         if isinstance(result, Failed):
-            wave.hopes.discard(id(probe))
+            wave.pending.discard(id(probe))
         else:  # A probe that could not be sent proves no silence either.
             self._answered_s = monotonic_s()
             if any((send.url, send.address) == (probe.url, probe.address) for send in wait.sends):
@@ -278,7 +278,7 @@ class RollCall:
         return self.heard_s() <= wait.since_s and self._requests_until_early <= 0
 
     def _is_open(self, wait: _Wait) -> bool:
-        """Return whether a roll call has had no response so far, and still has probes under way."""
+        """Return whether a health probe has had no response so far, and still has probes under way."""
         return self.is_unanswered and monotonic_s() < self._wave_s + SILENCE_TIMEOUTS * wait.timeout_s
 
     def heard_s(self) -> float:
