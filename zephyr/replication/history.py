@@ -9,8 +9,8 @@ from typing import Final
 
 from zephyr.protocol.keys import Key
 from zephyr.protocol.model import NodeId, Version
+from zephyr.replication.ownership_period import OwnershipPeriod
 from zephyr.replication.paxos.promises import Promises, UnfulfilledPromises
-from zephyr.replication.tenure import Tenure
 from zephyr.store.record import (
     VERSION_BYTES,
     record_origin,
@@ -85,15 +85,15 @@ class WriteHistory:
         self.origins = RecentVersions()
         self.promises = Promises()
         self.unfulfilled = UnfulfilledPromises()
-        self.tenure = Tenure()
+        self.ownership_period = OwnershipPeriod()
 
     def horizon(self, node_id: NodeId, slot: int) -> Version:
         """Return the version up to which this replica may not know of a round: it has forgotten, or was no owner."""
-        return max(self.tenure.began_for(node_id, slot), self.origins.forgotten)
+        return max(self.ownership_period.began_for(node_id, slot), self.origins.forgotten)
 
     def last_unfulfilled(self, key: Key, signature: bytes) -> Version:
         """Return the highest ballot without this signature whose round may have left a key as it was."""
-        return max(self.tenure.began, self.unfulfilled.not_signed_by(key, signature))
+        return max(self.ownership_period.began, self.unfulfilled.not_signed_by(key, signature))
 
     def is_kept_out(self, key: Key, record: bytes, unix_ms: int) -> bool:
         """Return whether a record is a recent plain write below a promised ballot.

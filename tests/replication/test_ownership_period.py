@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.replication.audits import first
 from tests.support.replication.replicas import UNIX_MS, ring
-from zephyr.replication.tenure import KEPT_MS, Tenure
+from zephyr.replication.ownership_period import KEPT_MS, OwnershipPeriod
 from zephyr.ring.transition import SurvivingRing
 
 IDS = ("n1", "n2", "n3", "n4", "n5")
@@ -20,13 +20,13 @@ def steps(before, after, lost=()):
 
 
 def follow(periods, *, skips=False):
-    """Return a tenure after these rings, and the beginning of the first."""
-    tenure, record, beginnings = Tenure(), FIRST, []
+    """Return a ownership period after these rings, and the beginning of the first."""
+    ownership_period, record, beginnings = OwnershipPeriod(), FIRST, []
     for second, rings in enumerate(periods):
-        tenure.follow(rings, record.version, UNIX_MS + 1000 * second)
-        beginnings.append(tenure.began)
+        ownership_period.follow(rings, record.version, UNIX_MS + 1000 * second)
+        beginnings.append(ownership_period.began)
         record = record.next("n1", "skipped").next("n1", "step") if skips else record.next("n1", "step")
-    return tenure, beginnings[0]
+    return ownership_period, beginnings[0]
 
 
 @pytest.mark.parametrize(("replicas", "before", "after"), [(3, 5, 4), (3, 5, 3), (3, 3, 1), (3, 3, 5), (5, 5, 3)])
@@ -35,9 +35,9 @@ def test_a_quorum_that_vouches_for_an_earlier_ring_meets_each_of_its_majorities(
     rings = ring(*IDS[:before], replicas=replicas), ring(*IDS[:after], replicas=replicas)
     periods = steps(*rings, IDS[after:before] if has_deaths else ())
     for count in (2, 3, 4):
-        (tenure, first), read = follow(periods[:count]), periods[count - 1][0]
+        (ownership_period, first), read = follow(periods[:count]), periods[count - 1][0]
         for slot in SLOTS:
-            vouching = [owner for owner in read.owners(slot) if tenure.began_for(owner, slot) == first]
+            vouching = [owner for owner in read.owners(slot) if ownership_period.began_for(owner, slot) == first]
             for quorum in combinations(vouching, min(read.owners_per_slot // 2 + 1, len(read.owners(slot)))):
                 assert 2 * len({*quorum} & {*rings[0].owners(slot)}) > rings[0].owners_per_slot
 
@@ -46,8 +46,8 @@ def test_the_survivors_of_a_death_vouch_unless_they_have_skipped_a_record_or_it_
     before = ring(*IDS)
     dead, *survivors = before.owners(0)
     periods = steps(before, ring(*{*IDS} - {dead}), (dead,))
-    tenure, first = follow(periods)
-    assert {owner for owner in IDS if tenure.began_for(owner, 0) == first} == {*survivors}
-    tenure.poll(UNIX_MS + 4000 + KEPT_MS)
-    for forgetful in (tenure, follow(periods, skips=True)[0]):
+    ownership_period, first = follow(periods)
+    assert {owner for owner in IDS if ownership_period.began_for(owner, 0) == first} == {*survivors}
+    ownership_period.poll(UNIX_MS + 4000 + KEPT_MS)
+    for forgetful in (ownership_period, follow(periods, skips=True)[0]):
         assert {forgetful.began_for(owner, 0) for owner in IDS} == {forgetful.began}

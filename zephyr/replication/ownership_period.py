@@ -1,4 +1,4 @@
-"""A replica's tenure: since when it has owned a slot without a break, and so knows that slot's Paxos rounds.
+"""A replica's ownership period: since when it has owned a slot without a break, and so knows that slot's Paxos rounds.
 
 A lineage query relies on any two majorities having an owner in common (`zephyr.replication.paxos.lineage`). That holds
 across a change of the ring for owners that were in every group before it. So the removal of a dead member does not make
@@ -23,7 +23,7 @@ class _Period(NamedTuple):
     began: Version
 
 
-class Tenure:
+class OwnershipPeriod:
     """Follows the rings that a replica uses."""
 
     def __init__(self) -> None:
