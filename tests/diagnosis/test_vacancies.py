@@ -5,11 +5,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.support.api.turnover_script import Script
+from tests.support.api.member_changes_script import Script
 from tests.support.simulation.cluster import start_cluster
 from zephyr.chaos.sim.admin import cluster_health, debug_cluster
 from zephyr.chaos.sim.machines import MachineSimulation
-from zephyr.node.turnover import CHANGES_MAX
+from zephyr.node.member_changes import CHANGES_MAX
 
 
 @pytest.mark.parametrize(

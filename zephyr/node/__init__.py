@@ -6,7 +6,7 @@ Start with `node`, whose `Node` routes events and requests to the other parts:
 - Requests that concern all members: `flushes`, `queries`.
 - Background work: `repair`, `expiry`.
 - Start and stop: `readiness`, `saved_state`, `shutdown`.
-- Observability: `status`, `timeline`, `observations`, `turnover`, `saved_members`.
+- Observability: `status`, `timeline`, `observations`, `member_changes`, `saved_members`.
 
 `view` has all that the API and the runtime may read.
 """

@@ -23,9 +23,9 @@ def observe(control: ControlPlane, view: ClusterView, now: Instant) -> Observati
     return {
         "peers": [signs for signs in peers if _is_remarkable(signs)],
         "probes": probes,
-        "turnover": control.turnover.changes(now_s, control.stops.first_s()),
+        "turnover": control.member_changes.changes(now_s, control.stops.first_s()),
         "stops": control.stops.stops(now_s),
-        "returns": control.turnover.returns(now_s),
+        "returns": control.member_changes.returns(now_s),
     }
 
 

@@ -30,9 +30,9 @@ class Feed:
         """All lines from before this monotonic second have been read."""
         self.gap_until_s = inf
         """When the last gap ended. Infinite while the journal is not followed."""
-        self.turnover = 0
-        self.turned_s = -inf
-        """When the member's `Changes.turnover` last changed."""
+        self.write_volume = 0
+        self.write_volume_changed_s = -inf
+        """When the member's `Changes.write_volume` last changed."""
 
 
 class Feeds:

@@ -135,10 +135,10 @@ class JournalFollower:
     def _take(self, feed: Feed, asked_s: float, answer: Changes, now: Instant) -> None:
         if answer.has_gap:
             self.feeds.lose(feed)
-        if answer.turnover != feed.turnover:
+        if answer.write_volume != feed.write_volume:
             if answer.is_full and answer.epoch == feed.epoch:
-                self.evicted_s = max(self.evicted_s, feed.turned_s)
-            feed.turnover, feed.turned_s = answer.turnover, now.monotonic_s
+                self.evicted_s = max(self.evicted_s, feed.write_volume_changed_s)
+            feed.write_volume, feed.write_volume_changed_s = answer.write_volume, now.monotonic_s
         feed.epoch, feed.position, feed.ask_s = answer.epoch, answer.position, inf
         self._pages.append(_JournalPage(feed, asked_s, answer))
         self._context.ledger.accounts["journal"].add(len(answer.lines))

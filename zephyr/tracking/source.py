@@ -10,8 +10,8 @@ from zephyr.tracking.feeds import SILENCE_S
 
 KEPT_S: Final = 1.5 * SILENCE_S
 """Lines stay for one or two such periods, and a journal closes after one without a request."""
-TURNOVERS_PER_MEMORY: Final = 16
-"""The turnover of a store grows by so much while its whole memory is written."""
+WRITE_VOLUME_PER_MEMORY: Final = 16
+"""The write volume of a store grows by so much while its whole memory is written."""
 
 
 class JournalSource:
@@ -46,7 +46,7 @@ class JournalSource:
             position == end,
             replica.version,
             now.monotonic_s < replica.confirmed_until_s,
-            store.uses.written_bytes * TURNOVERS_PER_MEMORY // store.bytes_max,
+            store.uses.written_bytes * WRITE_VOLUME_PER_MEMORY // store.bytes_max,
             store.is_nearly_full,
         )
 

@@ -5,17 +5,17 @@ from types import SimpleNamespace
 from tests.support.api.page_documents import answer, cluster, diagnosed, info, member, views
 from tests.support.api.surveys import NOW_MS
 from tests.support.simulation.cluster import node_ids
-from zephyr.node.turnover import Turnover
+from zephyr.node.member_changes import MemberChanges
 from zephyr.protocol.model import Member
 
 
 class Script:
-    """Shows the same views to the `Turnover` of each observer. Each step takes a second."""
+    """Shows the same views to the `MemberChanges` of each observer. Each step takes a second."""
 
     def __init__(self, steps=""):
         self.now_s, self.heard_s, self.started_s = 100.0, {}, dict.fromkeys(node_ids(5), 0.0)
         self.members = {node: {"gossip": "alive", "in_ring": True, "epoch": 1} for node in node_ids(5)}
-        self.observers = {node: Turnover(self, None) for node in ("n1", "n2")}
+        self.observers = {node: MemberChanges(self, None) for node in ("n1", "n2")}
         self.names = {}
         self.show("n1")
         self.play(steps)

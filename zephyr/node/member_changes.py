@@ -51,7 +51,7 @@ class _History:
         return self.has_owned and self.released_s == inf and self.dead_s != inf
 
 
-class Turnover:
+class MemberChanges:
     """Follows the views of one node, and reports the deaths, arrivals and returns in them."""
 
     def __init__(self, swim: Swim, etcd: EtcdMembership | None) -> None:
