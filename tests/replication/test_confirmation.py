@@ -9,7 +9,7 @@ from zephyr.protocol.slot_states import IN_SYNC, RESUMED, UNTRUSTED, SlotState
 from zephyr.replication.confirmation import Tally, voters_of
 from zephyr.store.record import VERSION_ZERO, version_after
 
-STANDINGS = {"S": IN_SYNC, "R": RESUMED, "U": UNTRUSTED}
+SYNC_STATES = {"S": IN_SYNC, "R": RESUMED, "U": UNTRUSTED}
 
 
 def test_an_owner_without_the_value_confirms_it_up_to_its_version_or_its_verification():
@@ -46,11 +46,11 @@ def test_an_owner_without_the_value_confirms_it_up_to_its_version_or_its_verific
     ],
 )  # fmt: skip
 def test_the_voters_meet_every_write_quorum_or_are_all_that_are_in_sync(
-    *, owners, lost, standings, replica_count, write_quorum, expected
+    *, owners, lost, sync_states, replica_count, write_quorum, expected
 ):
     states = {
-        node_id: SlotState(STANDINGS[letter], replica_count, *[VERSION_ZERO] * 3)
-        for node_id, letter in zip("abcd", standings, strict=False)
+        node_id: SlotState(SYNC_STATES[letter], replica_count, *[VERSION_ZERO] * 3)
+        for node_id, letter in zip("abcd", sync_states, strict=False)
         if letter != "-"
     }
     voters = voters_of(replace(SETTINGS, write_quorum=write_quorum), states, owners, set(lost))

@@ -1,4 +1,4 @@
-"""The record of each peer: its standing, and what a new view lets it forget."""
+"""The record of each peer: its permissions, and what a new view lets it forget."""
 
 import itertools
 import re
@@ -24,7 +24,7 @@ def test_each_standing_is_as_the_table_says(is_suspect, is_unfit, is_silent):
     peer.set_suspect(is_suspect=is_suspect)
     peer.set_unfit(is_unfit=is_unfit)
     peer.set_silent(is_silent=is_silent)
-    entries = peer.standing.serve_reads, peer.standing.run_updates, peer.standing.be_awaited
+    entries = peer.permissions.serve_reads, peer.permissions.run_updates, peer.permissions.be_awaited
     assert [entry.value for entry in entries] == ROWS[NAMES[is_suspect, is_unfit][is_silent]]
 
 

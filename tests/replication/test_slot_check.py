@@ -27,8 +27,8 @@ def with_value(*ids, **settings):
     return cluster
 
 
-def standing(node):
-    return node.rebalancing.own_slots.state(SLOT).standing
+def sync_state(node):
+    return node.rebalancing.own_slots.state(SLOT).sync_state
 
 
 def questions(cluster):
@@ -41,9 +41,9 @@ def questions(cluster):
 def test_a_restarted_owner_is_untrusted_until_its_check_which_usually_costs_no_question():
     cluster = with_value()
     node = cluster.restart("n0")
-    assert standing(node) == UNTRUSTED
+    assert sync_state(node) == UNTRUSTED
     cluster.check("n0")
-    assert (standing(node), node.value, node.reports, questions(cluster)) == (IN_SYNC, b"value", [], [])
+    assert (sync_state(node), node.value, node.reports, questions(cluster)) == (IN_SYNC, b"value", [], [])
 
 
 def test_a_check_verifies_only_up_to_the_lag():
@@ -94,7 +94,7 @@ def test_the_own_values_of_a_returning_node_are_only_candidates(past):
         cluster.change(put=["n0"])
     else:
         cluster.restart("n0", file, StateFileValidity("single"))
-    assert (cluster["n0"].value, standing(cluster["n0"])) == (b"value", UNTRUSTED)
+    assert (cluster["n0"].value, sync_state(cluster["n0"])) == (b"value", UNTRUSTED)
     cluster.check("n0")
     assert cluster["n0"].value is None
 
@@ -109,11 +109,11 @@ def test_a_slot_waits_for_an_owner_that_does_not_answer_about_its_values():
     for _ in range(8):
         assert not cluster.try_check("n1", steps=4)
         cluster.wait(RETRY_S)
-    assert (standing(node), node.value) == (UNTRUSTED, b"value")
+    assert (sync_state(node), node.value) == (UNTRUSTED, b"value")
     cluster.intercept = lambda _call, answer: answer
     cluster.wait(LEFT_OUT_S)
-    cluster.work("n1", lambda: cluster.wait(RETRY_S) or standing(node) == IN_SYNC)
-    assert (standing(node), node.value) == (IN_SYNC, b"value")
+    cluster.work("n1", lambda: cluster.wait(RETRY_S) or sync_state(node) == IN_SYNC)
+    assert (sync_state(node), node.value) == (IN_SYNC, b"value")
 
 
 # --- closing ----------------------------------------------------------------------------------------
@@ -184,7 +184,7 @@ def test_a_resumed_copy_does_not_decide_alone(first):
     cluster.write(None, "n1", "n2")
     for node_id in "n1", "n2":
         cluster.restart(node_id)
-    assert standing(cluster.restart("n0", file)) == RESUMED
+    assert sync_state(cluster.restart("n0", file)) == RESUMED
     for node_id in first, *IDS:
         cluster.check(node_id)
     assert [cluster[node_id].value for node_id in IDS] == [None] * 3
@@ -290,7 +290,7 @@ def test_a_slot_of_a_damaged_file_has_forgotten_everything_before_it_was_saved()
         cluster.write(bytes(200_000), "n1", key=b"{slot}%d" % number)
     file = cluster.save("n1")
     node = cluster.restart("n1", file[: len(file) * 3 // 4])
-    assert (0 < node.store.items < 3, standing(node), node.forgotten > deletion) == (True, RESUMED, True)
+    assert (0 < node.store.items < 3, sync_state(node), node.forgotten > deletion) == (True, RESUMED, True)
 
 
 def test_what_a_thinned_file_leaves_out_is_forgotten():
@@ -299,7 +299,7 @@ def test_what_a_thinned_file_leaves_out_is_forgotten():
     for number in range(100):
         cluster.write(bytes(20_000), "n1", key=b"{slot}%d" % number)
     node = cluster.restart("n1", cluster.save("n1"), memory=1 << 20)
-    assert (node.store.stored(SLOT, KEY), node.store.ghost(SLOT, KEY), standing(node)) == (None, None, RESUMED)
+    assert (node.store.stored(SLOT, KEY), node.store.ghost(SLOT, KEY), sync_state(node)) == (None, None, RESUMED)
     assert deletion < node.forgotten < version_after(cluster.now.unix_ms - 200), "the newest writes are loaded"
 
 

@@ -38,17 +38,17 @@ def version(second):
     return version_after(at(second).unix_ms - 1)
 
 
-def state(standing=IN_SYNC, *, forgotten=0, verified=0, closed=800):
-    return SlotState(standing, 0, version(forgotten), version(verified), version(closed))
+def state(sync_state=IN_SYNC, *, forgotten=0, verified=0, closed=800):
+    return SlotState(sync_state, 0, version(forgotten), version(verified), version(closed))
 
 
 class Checker:
     """The checks of n0, which began to fetch at `BEGAN_S`. The test speaks for the other owners and for the audit."""
 
-    def __init__(self, standing=UNTRUSTED, *, owners=IDS, lost=(), replicas=(3, 3), slots=(SLOT,), began_s=BEGAN_S):
+    def __init__(self, sync_state=UNTRUSTED, *, owners=IDS, lost=(), replicas=(3, 3), slots=(SLOT,), began_s=BEGAN_S):
         node = StoreNode("n0")
         self.store, self.transfers, self.watermarks = node.store, node.transfers, node.store.watermarks
-        self.second, self.standing = 1000.0, standing
+        self.second, self.sync_state = 1000.0, sync_state
         self.passed, self.emptied, self.reported = [], [], []
         audit = SimpleNamespace(
             holders=SimpleNamespace(
@@ -59,7 +59,7 @@ class Checker:
             note_emptied=lambda slots, has_dropped: self.emptied.extend(slots),
             report_unconfirmed=lambda _slots, missing, _now: self.reported.extend(missing),
         )
-        self.own_slots = OwnSlots(self.store, lambda _slot: standing)
+        self.own_slots = OwnSlots(self.store, lambda _slot: sync_state)
         self.values = ValueCheck(self.transfers, self.own_slots, audit, lambda _slot: sorted({*owners} - {"n0"}))
         self.checks = SlotChecks(
             self.transfers, self.own_slots, audit, self.values,
@@ -69,7 +69,7 @@ class Checker:
         self.begin(*slots)
 
     def begin(self, *slots):
-        self.checks.begin([*slots], is_trusted=self.standing != UNTRUSTED, is_in_sync=self.standing == IN_SYNC)
+        self.checks.begin([*slots], is_trusted=self.sync_state != UNTRUSTED, is_in_sync=self.sync_state == IN_SYNC)
 
     def hold(self, second, key=KEY):
         record = pack_record(version(second), b"value")
@@ -112,9 +112,9 @@ DENIAL = NO_VALUE, FORGETFUL
 """The reply of an owner that lacks a value from before second 500, and may have forgotten its deletion."""
 
 
-def unverified_keys(standing=UNTRUSTED, **options):
+def unverified_keys(sync_state=UNTRUSTED, **options):
     """Return a checker that asks about an admitted value, because both sources have forgotten newer ones."""
-    checker = Checker(standing, **options)
+    checker = Checker(sync_state, **options)
     checker.hold(100)
     assert not checker.judge(n1=FORGETFUL, n2=FORGETFUL)
     return checker
@@ -192,10 +192,10 @@ def test_a_slot_without_voters_is_spared_only_if_both_rings_have_one_replica(rep
     [([IN_SYNC], True), ([RESUMED], False), ([IN_SYNC, IN_SYNC], False)],
     ids=["one in sync", "one resumed", "two"],
 )
-def test_the_pages_of_lost_sources_stay_only_if_they_are_from_a_single_one_in_sync(standings, is_kept):
+def test_the_pages_of_lost_sources_stay_only_if_they_are_from_a_single_one_in_sync(sync_states, is_kept):
     checker = Checker(lost=("n1", "n2"))
-    for source, standing in zip(IDS[1:], standings, strict=False):
-        checker.take_page(source, state(standing))
+    for source, sync_state in zip(IDS[1:], sync_states, strict=False):
+        checker.take_page(source, state(sync_state))
     checker.judge()
     checker.answer()
     assert (checker.passed, checker.has(), checker.emptied) == ([SLOT], is_kept, [] if is_kept else [SLOT])
@@ -261,8 +261,8 @@ def test_a_slot_with_an_undecided_value_is_judged_again_after_a_pause():
     [(UNTRUSTED, "n2", True), (UNTRUSTED, "stranger", False), (IN_SYNC, "n2", True)],
     ids=["an owner", "another member", "in a hand-over"],
 )
-def test_a_slot_is_not_judged_again_and_again_while_an_owner_is_dead(standing, dead, waits):
-    checker, living = unverified_keys(standing), {*IDS, "stranger"} - {dead}
+def test_a_slot_is_not_judged_again_and_again_while_an_owner_is_dead(sync_state, dead, waits):
+    checker, living = unverified_keys(sync_state), {*IDS, "stranger"} - {dead}
     for _ in range(2):
         checker.checks.poll(living, at(checker.second), has_time=True)
         checker.answer(n1=DENIAL)
@@ -356,8 +356,8 @@ def check_value(checker, held_s=100, **replies):
     ],
     ids=["enough beside a silent owner", "the last in sync", "verified by a holder", "another value was verified"],
 )
-def test_a_value_stays_if_its_voters_confirm_it_as_far_as_its_holders_have_verified(standing, lost, replies, is_kept):
-    checker = Checker(standing, lost=lost, slots=())
+def test_a_value_stays_if_its_voters_confirm_it_as_far_as_its_holders_have_verified(sync_state, lost, replies, is_kept):
+    checker = Checker(sync_state, lost=lost, slots=())
     assert (check_value(checker, **replies), checker.has(), checker.transfers.progress) == (True, is_kept, 1)
 
 
@@ -378,9 +378,9 @@ def test_a_value_that_is_as_new_as_the_doubt_needs_no_confirmation():
     ids=["a voter had it", "the cache evicts", "it is outdated", "it was only a candidate"],
 )
 def test_a_dropped_value_is_reported_if_it_may_be_a_write_that_a_lost_owner_had(
-    standing, statement, evictions, expected
+    sync_state, statement, evictions, expected
 ):
-    checker = Checker(standing, lost=("n2",), slots=())
+    checker = Checker(sync_state, lost=("n2",), slots=())
     checker.store.memory.evictions = evictions
     assert (check_value(checker, n1=(statement, FORGETFUL)), checker.has()) == (True, False)
     assert (checker.values.dropped_count, checker.reported) == expected

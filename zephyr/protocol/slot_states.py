@@ -26,9 +26,9 @@ _Version = Annotated[bytes, Meta(min_length=16, max_length=16)]
 
 
 class SlotState(Struct, frozen=True, array_like=True, gc=False, cache_hash=True):
-    """The standing and the watermarks (`zephyr.store.watermarks`) of one owner's copy of a slot."""
+    """The sync state and the watermarks (`zephyr.store.watermarks`) of one owner's copy of a slot."""
 
-    standing: Annotated[int, Meta(ge=UNTRUSTED, le=IN_SYNC)]
+    sync_state: Annotated[int, Meta(ge=UNTRUSTED, le=IN_SYNC)]
     replica_count: Annotated[int, Meta(ge=0, le=MEMBERS_MAX)]
     """The number of owners among which the writes of the slot may lie (`zephyr.replication.loss.completeness`)."""
     forgotten: _Version

@@ -69,11 +69,11 @@ def voters_of(
     for owner in owners:
         owner_count += 1
         state = states.get(owner)
-        if state is not None and state.standing != UNTRUSTED and owner not in lost:
+        if state is not None and state.sync_state != UNTRUSTED and owner not in lost:
             trusted.append(owner)
             width = max(width, state.replica_count)
     need = settings.confirmations(max(width, owner_count, 1))
     if len(trusted) >= need:
         return Voters(tuple(trusted), need, are_too_few=False)
-    in_sync = tuple([owner for owner, state in states.items() if state.standing == IN_SYNC])
+    in_sync = tuple([owner for owner, state in states.items() if state.sync_state == IN_SYNC])
     return Voters(in_sync, max(1, len(in_sync)), are_too_few=True)

@@ -7,7 +7,7 @@ from zephyr.chaos.checks.excuses import Excuse
 from zephyr.chaos.sim.loss_scenarios import LossCluster
 from zephyr.chaos.sim.loss_watch import LossWatch
 from zephyr.chaos.sim.loss_watch.copies import Copies
-from zephyr.chaos.sim.loss_watch.standing import Standing, is_emptied
+from zephyr.chaos.sim.loss_watch.sync_state import SyncState, is_emptied
 from zephyr.protocol.events import Stop
 from zephyr.protocol.loss_report import LossReport, slot_set
 from zephyr.protocol.model import WriteRequest
@@ -233,8 +233,8 @@ def test_the_survivor_of_two_kills_must_keep_its_values_even_after_a_long_pause(
         ("NONE NONE NONE", 2, True),
     ],
 )
-def test_a_slot_is_emptied_only_with_too_few_files_and_no_owner_in_sync(standings, confirmations, expected):
-    assert is_emptied([Standing[name] for name in standings.split()], confirmations) == expected
+def test_a_slot_is_emptied_only_with_too_few_files_and_no_owner_in_sync(sync_states, confirmations, expected):
+    assert is_emptied([SyncState[name] for name in sync_states.split()], confirmations) == expected
 
 
 @pytest.mark.parametrize("has_restarted", [False, True])
@@ -259,7 +259,7 @@ def test_two_kills_do_not_excuse_a_file_that_has_passed_a_check():
     save(cluster, watch, "n1")
     cluster.restart("n1")
     until(cluster, watch, lambda: cluster.is_serving(IDS))
-    until(cluster, watch, lambda: watch.standing("n1", key_slot(KEYS[0])) == Standing.IN_SYNC)
+    until(cluster, watch, lambda: watch.sync_state("n1", key_slot(KEYS[0])) == SyncState.IN_SYNC)
     watch.follow()
     kill(cluster, watch, "n2", "n3")
     drop(cluster, "n1")

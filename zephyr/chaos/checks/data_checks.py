@@ -115,8 +115,8 @@ def _below(
         read = kept.operation
         while at < len(raised) and raised[at].at_s < read.invoked_s:
             step = raised[at]
-            standing = floors.get((step.who, step.era))
-            if standing is None or step.version > standing.version:
+            existing = floors.get((step.who, step.era))
+            if existing is None or step.version > existing.version:
                 floors[step.who, step.era] = step
             at += 1
         floor = floors.get((read.process if by_process else "", kept.era))
@@ -362,8 +362,8 @@ def check_versions(facts: Facts) -> Verdict:
         at = 0
         for write in sorted(raised, key=lambda item: item.operation.invoked_s):
             while at < len(raised) and raised[at].at_s < write.operation.invoked_s:
-                standing = floors.get(raised[at].era)
-                if standing is None or raised[at].version > standing.version:
+                existing = floors.get(raised[at].era)
+                if existing is None or raised[at].version > existing.version:
                     floors[raised[at].era] = raised[at]
                 at += 1
             floor = floors.get(write.era)

@@ -91,8 +91,8 @@ class EtcdModel:
     def _transact(self, effect: TransactKey) -> EtcdEvent:
         if effect.lease_id and effect.lease_id not in self.leases:
             return EtcdCallFailed(effect, "requested lease not found", definite=True)
-        standing = self.pairs.get(effect.key)
-        if (standing.mod_revision if standing else 0) != effect.expected_mod_revision:
+        existing = self.pairs.get(effect.key)
+        if (existing.mod_revision if existing else 0) != effect.expected_mod_revision:
             return EtcdTransactionDone(effect.tag, succeeded=False, revision=self.revision)
         self.revision += 1
         self.pairs[effect.key] = KeyValue(effect.key, effect.value, self.revision, effect.lease_id)

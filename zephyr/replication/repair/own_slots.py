@@ -17,7 +17,7 @@ class OwnSlots:
     def __init__(
         self,
         store: Store,
-        standing: Callable[[int], int] = lambda _slot: IN_SYNC,
+        sync_state: Callable[[int], int] = lambda _slot: IN_SYNC,
         replica_count: Callable[[int], int] = lambda _slot: 0,  # pragma: no mutate (no replica count below two counts)
     ) -> None:
         self.replica_count = replica_count
@@ -31,7 +31,7 @@ class OwnSlots:
         """When this node last began to fetch slots, while any of their checks is open. Otherwise empty."""
         self.late_writes: set[Version] = set()
         """The older versions that coordinators have written here since then. An emptied slot keeps them."""
-        self._standing = standing
+        self._sync_state = sync_state
         self._watermarks = store.watermarks
 
     def note_late_write(self, version: Version) -> None:
@@ -43,7 +43,7 @@ class OwnSlots:
         """Return the state of a slot."""
         watermarks = self._watermarks
         forgotten, verified = watermarks.forgotten(slot), watermarks.verified[slot]
-        return SlotState(self._standing(slot), self.replica_count(slot), forgotten, verified, watermarks.closed)
+        return SlotState(self._sync_state(slot), self.replica_count(slot), forgotten, verified, watermarks.closed)
 
     def pack(self, slots: Iterable[int]) -> bytes:
         """Return the states of some slots for a peer or a state file. At cluster version 10, nobody reads them."""
@@ -51,7 +51,7 @@ class OwnSlots:
         alike: dict[tuple[int, int, Version, Version], list[int]] = {}
         for slot in slots if watermarks.is_in_force else ():
             fields = (
-                self._standing(slot),
+                self._sync_state(slot),
                 self.replica_count(slot),
                 watermarks.forgotten(slot),
                 watermarks.verified[slot],

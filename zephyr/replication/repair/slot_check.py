@@ -58,15 +58,15 @@ class _Sent:
         """The state at the first page of a slot that takes several."""
         self.known: dict[int, Version] = {}
         """Slot -> the version up to which all values from this source are known to be current."""
-        self.lowest_standing: dict[int, int] = {}
-        """Slot -> the lowest standing with which the source has sent values, unless it was always in sync."""
+        self.lowest_sync_state: dict[int, int] = {}
+        """Slot -> the lowest sync state with which the source has sent values, unless it was always in sync."""
 
     def remove(self, slots: Iterable[int]) -> None:
         for slot in slots if self.complete or self.begun or self.known else ():
             self.complete.pop(slot, None)
             self.begun.pop(slot, None)
             self.known.pop(slot, None)
-            self.lowest_standing.pop(slot, None)
+            self.lowest_sync_state.pop(slot, None)
 
 
 _Evidence: TypeAlias = tuple[
@@ -175,8 +175,8 @@ class SlotChecks:
             sent.known[slot] = min(known[slot], sent.known.get(slot, VERSION_MAX))
             if slot in states:
                 sent.begun.setdefault(slot, states[slot])
-                if states[slot].standing < sent.lowest_standing.get(slot, IN_SYNC):
-                    sent.lowest_standing[slot] = states[slot].standing
+                if states[slot].sync_state < sent.lowest_sync_state.get(slot, IN_SYNC):
+                    sent.lowest_sync_state[slot] = states[slot].sync_state
 
     def take_slots(self, source: NodeId, states: dict[int, SlotState]) -> None:
         """Note the slots that a source has sent in full. Only its closing before their first pages counts."""
@@ -184,10 +184,10 @@ class SlotChecks:
         for slot in states.keys() & self.open:
             state, first = states[slot], sent.begun.pop(slot, None)
             if first is not None and first.closed < state.closed:
-                state = SlotState(state.standing, state.replica_count, state.forgotten, state.verified, first.closed)
+                state = SlotState(state.sync_state, state.replica_count, state.forgotten, state.verified, first.closed)
             sent.complete[slot] = state
-            if sent.lowest_standing.get(slot, IN_SYNC) < state.standing:
-                del sent.lowest_standing[slot]
+            if sent.lowest_sync_state.get(slot, IN_SYNC) < state.sync_state:
+                del sent.lowest_sync_state[slot]
                 unchecked = self._sent.setdefault(_UNCHECKED, _Sent()).known
                 unchecked[slot] = min(sent.known.pop(slot), unchecked.get(slot, VERSION_MAX))
 
@@ -310,7 +310,7 @@ class SlotChecks:
         """Return whether all values of a slot are from one source in sync, which was lost between two of its pages."""
         senders = [sender for sender in known if sender != _ADMITTED]
         state = self._sent[senders[0]].begun.get(slot) if len(senders) == 1 else None
-        return state is not None and state.standing == IN_SYNC
+        return state is not None and state.sync_state == IN_SYNC
 
     def _on_checked(self, slot: int, unverified: UnverifiedSlot, now: Instant) -> None:
         closed = self._checked.pop(slot)

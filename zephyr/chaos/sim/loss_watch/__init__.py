@@ -5,7 +5,7 @@ Start with `watch`.
 - `watch`: follows the ring and the processes, and answers for the whole package.
 - `lives`: what has become of each process, and so why its copies have gone.
 - `copies`: which nodes have a write, and the cause of each copy that is missing.
-- `standing`: which owners of a slot are trusted, and so who decides it after a loss.
+- `sync_state`: which owners of a slot are trusted, and so who decides it after a loss.
 - `concurrent_clusters`: clusters that are founded beside or after another.
 - `reports`: the slots that the cluster must report, and those that it may.
 """

@@ -3,7 +3,7 @@
     the copy of a node that                        has the cause
     is hit by a fault (`loss_watch.lives`)         that fault
     has saved it, until it is in sync again        copy in a file, which excuses nothing by itself
-    has saved it, and its slot is emptied          the same, and unchecked file (`loss_watch.standing`)
+    has saved it, and its slot is emptied          the same, and unchecked file (`loss_watch.sync_state`)
     has saved it in a file that does not count     the same, and file outdated
     ceases to own the key, and has handed it on    is not missing
     drops it as an owner, or does not hand it on   none, so that no wrong answer is excused
@@ -20,7 +20,7 @@ from dataclasses import dataclass, field
 from typing import Final, TypeAlias, get_args
 
 from zephyr.chaos.checks.excuses import Fact, LossFact, facts_of_copies
-from zephyr.chaos.sim.loss_watch.standing import Standing, Standings, is_emptied, is_loading
+from zephyr.chaos.sim.loss_watch.sync_state import SyncState, SyncStates, is_emptied, is_loading
 from zephyr.node import Node
 from zephyr.protocol.model import NodeId, Version
 from zephyr.ring.slots import key_slot
@@ -100,13 +100,13 @@ class Copies:
 
     # --- what happens to nodes --------------------------------------------------------------------------
 
-    def see(self, nodes: Mapping[NodeId, Node], standings: Standings) -> None:
+    def see(self, nodes: Mapping[NodeId, Node], sync_states: SyncStates) -> None:
         """Note which of these nodes have got the write. A later copy, or one from a file, counts once in sync."""
         is_late = self._is_seen
         for node_id, node in nodes.items():
             is_back = node_id in self._saved and not node.swim.is_leaving and self._is_in_memory(node_id, node)
             is_new = node_id not in self._holders and self._is_stored(node)
-            if (is_back or is_new) and (not is_late or standings.standing(node_id, self.slot) == Standing.IN_SYNC):
+            if (is_back or is_new) and (not is_late or sync_states.sync_state(node_id, self.slot) == SyncState.IN_SYNC):
                 self._is_seen = True
                 self._holders.add(node_id)
                 self._latecomers.update([node_id] * (is_new and is_late))
@@ -150,23 +150,23 @@ class Copies:
         nodes: Mapping[NodeId, Node],
         owners: Collection[NodeId],
         in_sync: Collection[NodeId],
-        standings: Standings,
+        sync_states: SyncStates,
     ) -> None:
         """Look for copies that have gone, and for a lapse. `nodes` are all processes that run or are paused."""
         former, self._owners = self._owners, owners
         self._hand_on([item for item in former if item not in owners], nodes)
         for node_id in [item for item in self._holders if item in nodes]:
             if self._has_dropped(nodes[node_id]):
-                self._note_drop(node_id, standings)
+                self._note_drop(node_id, sync_states)
             elif node_id in in_sync and node_id in owners and self._is_stored(nodes[node_id]):
                 self._causes.pop(node_id, None)
         left = self.holders.intersection(owners)
-        if left and self._is_unconfirmed(standings):
+        if left and self._is_unconfirmed(sync_states):
             self.facts |= {"deletions forgotten", "too few can confirm"}
         if left.issubset(self._saved):
-            self._note_lapse(left, standings)
+            self._note_lapse(left, sync_states)
         if not left and self._has_new_loss:
-            self._note_older_values(nodes, standings)
+            self._note_older_values(nodes, sync_states)
         self._has_new_loss = False
 
     def heal(self, nodes: Mapping[NodeId, Node]) -> None:
@@ -222,20 +222,20 @@ class Copies:
             else:
                 self._causes[node_id] = NO_CAUSE
 
-    def _note_drop(self, node_id: NodeId, standings: Standings) -> None:
+    def _note_drop(self, node_id: NodeId, sync_states: SyncStates) -> None:
         if node_id in self._saved:
-            self._causes.setdefault(node_id, self._cause_of_files(standings))
+            self._causes.setdefault(node_id, self._cause_of_files(sync_states))
         elif node_id in self._owners:
             self._causes.setdefault(node_id, NO_CAUSE)
         self._holders.remove(node_id)
         self._saved.discard(node_id)
 
-    def _cause_of_files(self, standings: Standings) -> Cause:
-        of_owners = [standings.standing(item, self.slot) for item in self._owners]
-        has_no_decider = is_emptied(of_owners, standings.confirmations(len(of_owners)))
-        return UNCHECKED if has_no_decider and Standing.SAVED in of_owners else IN_A_FILE
+    def _cause_of_files(self, sync_states: SyncStates) -> Cause:
+        of_owners = [sync_states.sync_state(item, self.slot) for item in self._owners]
+        has_no_decider = is_emptied(of_owners, sync_states.confirmations(len(of_owners)))
+        return UNCHECKED if has_no_decider and SyncState.SAVED in of_owners else IN_A_FILE
 
-    def _is_unconfirmed(self, standings: Standings) -> bool:
+    def _is_unconfirmed(self, sync_states: SyncStates) -> bool:
         """Return whether losses have left too few holders, beside a trusted owner that can confirm no value.
 
         During a change, that may be an owner by either ring.
@@ -244,24 +244,24 @@ class Copies:
         if not (self._forgetful and causes and IN_A_FILE not in causes and all(causes) and self._is_with_minority):
             return False
         return any(
-            standings.standing(item, self.slot) != Standing.NONE
-            and not self.older_values({item: standings.last_node(item)})
+            sync_states.sync_state(item, self.slot) != SyncState.NONE
+            and not self.older_values({item: sync_states.last_node(item)})
             for item in self._forgetful
         )
 
-    def _note_lapse(self, files: set[NodeId], standings: Standings) -> None:
-        causes = self._causes | (dict.fromkeys(files, self._cause_of_files(standings)) if files else {})
+    def _note_lapse(self, files: set[NodeId], sync_states: SyncStates) -> None:
+        causes = self._causes | (dict.fromkeys(files, self._cause_of_files(sync_states)) if files else {})
         faulted = {node_id for node_id, cause in causes.items() if cause & _FAULTS}
         for node_id in causes:
             causes[node_id] |= {"no copy left", "another copy lost"} if faulted - {node_id} else {"no copy left"}
         if causes:
             self.lapses.add(frozenset(causes.values()))
 
-    def _note_older_values(self, nodes: Mapping[NodeId, Node], standings: Standings) -> None:
+    def _note_older_values(self, nodes: Mapping[NodeId, Node], sync_states: SyncStates) -> None:
         """An owner that was catching up at the write may yet pass its check, with pages from before the write."""
-        if len(self._causes.keys() - self._latecomers) > standings.lost_holders_max:
+        if len(self._causes.keys() - self._latecomers) > sync_states.lost_holders_max:
             return
-        deciders = {item: standings.last_node(item) for item in standings.deciders(self.slot)}
+        deciders = {item: sync_states.last_node(item) for item in sync_states.deciders(self.slot)}
         catching_up = {
             item: node for item, node in self._passed_over.items() if nodes.get(item) is node and item not in deciders
         }

@@ -20,7 +20,7 @@ from typing import Final
 
 from zephyr.chaos.checks.excuses import has_timed_out
 from zephyr.chaos.sim.loss_watch.copies import LOST, NO_CAUSE, OUTDATED, Cause
-from zephyr.chaos.sim.loss_watch.standing import Standing, is_loading
+from zephyr.chaos.sim.loss_watch.sync_state import SyncState, is_loading
 from zephyr.chaos.sim.simulator import SimulatedNode, Simulation
 from zephyr.protocol.model import NodeId
 from zephyr.ring.record import RingRecord
@@ -126,23 +126,23 @@ class Life:
         simulation = self._simulation
         return [host for host, it in simulation.nodes.items() if simulation.is_running(host) and it.signalled_s == inf]
 
-    # --- standing: `record` is the newest -----------------------------------------------------------------
+    # --- sync state: `record` is the newest -----------------------------------------------------------------
 
-    def standing(self, slot: int, record: RingRecord | None) -> Standing:
+    def sync_state(self, slot: int, record: RingRecord | None) -> SyncState:
         """Return how far its copy of a slot can be trusted, or that in its file."""
         is_gone = self.process.stopped and (self.is_file_spoiled or self._id not in self._simulation.files)
-        return Standing.NONE if is_gone or record is None else self._standing(slot, record)
+        return SyncState.NONE if is_gone or record is None else self._sync_state(slot, record)
 
-    def _standing(self, slot: int, record: RingRecord) -> Standing:
-        loaded = Standing.NONE if self._saver is None else self._saver._standing(slot, record)  # noqa: SLF001
+    def _sync_state(self, slot: int, record: RingRecord) -> SyncState:
+        loaded = SyncState.NONE if self._saver is None else self._saver._sync_state(slot, record)  # noqa: SLF001
         if self.process.stopped and not self._has_new_file:
             return loaded
-        standing = loaded
-        if self._has_caught_up or loaded == Standing.NONE:
-            standing = Standing.IN_SYNC if self._has_place(record) and self.has_in_sync(slot) else Standing.NONE
+        sync_state = loaded
+        if self._has_caught_up or loaded == SyncState.NONE:
+            sync_state = SyncState.IN_SYNC if self._has_place(record) and self.has_in_sync(slot) else SyncState.NONE
         own = self.process.node.record
         is_of_full_stop = bool(self.stop) and own is not None and own.full_stop is not None
-        return min(standing, Standing.SAVED) if self.process.stopped and not is_of_full_stop else standing
+        return min(sync_state, SyncState.SAVED) if self.process.stopped and not is_of_full_stop else sync_state
 
     def has_in_sync(self, slot: int) -> bool:
         """Return whether it owns a slot by its own record, and has nothing of it to load or fetch."""

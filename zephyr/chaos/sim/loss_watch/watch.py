@@ -14,7 +14,7 @@ from zephyr.chaos.sim.loss_watch.concurrent_clusters import ConcurrentClusters
 from zephyr.chaos.sim.loss_watch.copies import LOST, NO_CAUSE, Cause, Copies
 from zephyr.chaos.sim.loss_watch.lives import NO_OWNER_STAYED, STOP_MISSED, Life
 from zephyr.chaos.sim.loss_watch.reports import Reports
-from zephyr.chaos.sim.loss_watch.standing import Standing, is_loading
+from zephyr.chaos.sim.loss_watch.sync_state import SyncState, is_loading
 from zephyr.chaos.sim.simulator import Simulation
 from zephyr.membership.removals import leaving_ids
 from zephyr.node import Node
@@ -203,7 +203,7 @@ class LossWatch:
             and not (node.rebalancing.is_copying or is_loading(node))
         }
 
-    # --- what the copies ask (`Standings`) --------------------------------------------------------------
+    # --- what the copies ask (`SyncStates`) --------------------------------------------------------------
 
     @property
     def _has_full_protection(self) -> bool:
@@ -216,10 +216,10 @@ class LossWatch:
         """The most owners that may have acknowledged a write which an older value replaces after their loss."""
         return self._simulation.settings.replicas // 2 + 1 if self._has_full_protection else inf
 
-    def standing(self, node_id: NodeId, slot: int) -> Standing:
+    def sync_state(self, node_id: NodeId, slot: int) -> SyncState:
         """Return that of a node's copy of a slot."""
         life = self._lives.get(node_id)
-        return Standing.NONE if life is None else life.standing(slot, self.record)
+        return SyncState.NONE if life is None else life.sync_state(slot, self.record)
 
     def last_node(self, node_id: NodeId) -> Node:
         """Return the core of a node's last process, which may have ended."""
@@ -234,7 +234,7 @@ class LossWatch:
         return [
             node_id
             for node_id, life in self._lives.items()
-            if life.standing(slot, self.record) == Standing.IN_SYNC
+            if life.sync_state(slot, self.record) == SyncState.IN_SYNC
             or (node_id in nodes and (settings.replicas == 1 or (not settings.etcd and life.has_in_sync(slot))))
         ]
 
@@ -252,7 +252,7 @@ class LossWatch:
             self._lose(node_id, cause, is_fatal=life.was_killed)
         rebalancing = life.process.node.rebalancing
         for copies in self.copies.values():
-            is_fetching = rebalancing.owns(copies.slot) and life.standing(copies.slot, self.record) == Standing.NONE
+            is_fetching = rebalancing.owns(copies.slot) and life.sync_state(copies.slot, self.record) == SyncState.NONE
             copies.end(node_id, has_saved=life.has_saved, is_fetching=is_fetching)
 
     def _lose(self, node_id: NodeId, cause: Cause, *, without_owner: Cause = NO_CAUSE, is_fatal: bool = False) -> None:

@@ -3,7 +3,7 @@
 from collections.abc import Hashable
 
 from zephyr.chaos.sim.loss_watch import LossWatch
-from zephyr.chaos.sim.loss_watch.standing import is_loading
+from zephyr.chaos.sim.loss_watch.sync_state import is_loading
 from zephyr.chaos.sim.operations.steps import LOADING, STOPPING
 from zephyr.chaos.sim.operations.world import World
 from zephyr.protocol.model import NodeId

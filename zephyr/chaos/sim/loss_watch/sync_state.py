@@ -1,6 +1,6 @@
 """Says how far an owner's copy of a slot can be trusted, from the starts, stops and removals that the watch has seen.
 
-    standing   the owner
+    sync state   the owner
     IN_SYNC    has had the slot in sync since its process started, or has a current file of a recorded full stop
     SAVED      has a current file of another stop, and has not caught up since its start
     NONE       was removed, has lost its process without a current file, or is still fetching the slot
@@ -17,7 +17,7 @@ from zephyr.node import Node
 from zephyr.protocol.model import NodeId
 
 
-class Standing(IntEnum):
+class SyncState(IntEnum):
     """A row of the table above."""
 
     NONE = 0
@@ -25,14 +25,14 @@ class Standing(IntEnum):
     IN_SYNC = 2
 
 
-class Standings(Protocol):
+class SyncStates(Protocol):
     """What the watch knows of all nodes."""
 
     @property
     def lost_holders_max(self) -> float:
         """The most owners that may have acknowledged a write which an older value replaces after their loss."""
 
-    def standing(self, node_id: NodeId, slot: int) -> Standing:
+    def sync_state(self, node_id: NodeId, slot: int) -> SyncState:
         """Return that of a node's copy of a slot."""
 
     def last_node(self, node_id: NodeId) -> Node:
@@ -50,6 +50,6 @@ def is_loading(node: Node) -> bool:
     return node.restore.pages_left > 0
 
 
-def is_emptied(standings: Collection[Standing], confirmations: int) -> bool:
+def is_emptied(sync_states: Collection[SyncState], confirmations: int) -> bool:
     """Return whether a slot with these owners has nobody who may decide which of its values are current."""
-    return Standing.IN_SYNC not in standings and sum(item == Standing.SAVED for item in standings) < confirmations
+    return SyncState.IN_SYNC not in sync_states and sum(item == SyncState.SAVED for item in sync_states) < confirmations
