@@ -61,9 +61,9 @@ INCONCLUSIVE = pytest.mark.parametrize(("status", "is_node"), [(None, True), (50
 
 @pytest.fixture(autouse=True)
 def only_failover(monkeypatch):
-    """The scripts have no answer for a survey, or for a hedge on a busy machine. `test_client_routing` covers both."""
+    """The scripts have no answer for a refresh, or for a hedge on a busy machine. `test_client_routing` covers both."""
     monkeypatch.setattr("zephyr.client._hedging.Latency.silence_s", lambda *_: NEVER_S)
-    monkeypatch.setattr("zephyr.client._routing.READS_PER_SURVEY", float("inf"))
+    monkeypatch.setattr("zephyr.client._routing.READS_PER_REFRESH", float("inf"))
 
 
 @pytest.fixture

@@ -116,8 +116,8 @@ class Client(EtcdClient):
 
     async def surveys(self, count):
         """Keep reading until so many more surveys have ended."""
-        ended, on_surveyed = [], self.endpoints.on_surveyed
-        self.endpoints.on_surveyed = lambda found: ended.append(on_surveyed(found))
+        ended, on_identities_checked = [], self.endpoints.on_identities_checked
+        self.endpoints.on_identities_checked = lambda found: ended.append(on_identities_checked(found))
 
         async def have_ended():
             await self.read()
@@ -128,8 +128,8 @@ class Client(EtcdClient):
 
 @pytest.fixture
 async def scene(monkeypatch):
-    monkeypatch.setattr("zephyr.etcd.client.SURVEY_PERIOD_S", 0.05)
-    monkeypatch.setattr("zephyr.etcd.client.SURVEY_PAUSE_S", 0.05)
+    monkeypatch.setattr("zephyr.etcd.client.IDENTITY_CHECK_PERIOD_S", 0.05)
+    monkeypatch.setattr("zephyr.etcd.client.IDENTITY_CHECK_PAUSE_S", 0.05)
     monkeypatch.setattr("zephyr.etcd.choice.SILENT_WAIT_S", 0.0)
     async with contextlib.AsyncExitStack() as stack:
         yield EtcdLauncher(stack)

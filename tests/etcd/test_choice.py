@@ -6,7 +6,7 @@ import pytest
 
 from zephyr.config import Settings
 from zephyr.etcd.choice import NAMELESS, SILENT_WAIT_S, KnownRing, StoredRing, choose
-from zephyr.etcd.endpoints import SURVEYS_BEFORE_CHANGE, Endpoints
+from zephyr.etcd.endpoints import IDENTITY_CHECKS_BEFORE_CHANGE, Endpoints
 
 OURS, OTHER, THIRD, DEAD = 0xA1, 0xB2, 0xC3, "connection refused"
 ADDRESSES = A, B, C = "a:2379", "b:2379", "c:2379"
@@ -91,7 +91,7 @@ def test_a_successor_is_preferred_to_a_stranger_whichever_address_comes_first(fi
     endpoints = Endpoints(Settings(id="n1", etcd=ADDRESSES), first)
     found = {A: OURS, B: THIRD, C: OURS}
     endpoints.decide(found, {A: OWN, B: EMPTY, C: OWN}, NOTHING, 0.0)
-    endpoints.on_surveyed(found)
-    for _ in range(SURVEYS_BEFORE_CHANGE):
-        endpoints.on_surveyed({A: OTHER, B: THIRD, C: DEAD})
+    endpoints.on_identities_checked(found)
+    for _ in range(IDENTITY_CHECKS_BEFORE_CHANGE):
+        endpoints.on_identities_checked({A: OTHER, B: THIRD, C: DEAD})
     assert endpoints.cluster_id == OTHER

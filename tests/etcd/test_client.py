@@ -280,15 +280,15 @@ async def test_a_timeout_replaces_the_connection_unless_the_node_lags_and_has_no
 
 
 async def test_a_node_that_lags_surveys_its_only_address_only_after_a_new_connection(etcd, monkeypatch):
-    monkeypatch.setattr("zephyr.etcd.client.SURVEY_PERIOD_S", 0.01)
-    monkeypatch.setattr("zephyr.etcd.client.SURVEY_PAUSE_S", 0.01)
+    monkeypatch.setattr("zephyr.etcd.client.IDENTITY_CHECK_PERIOD_S", 0.01)
+    monkeypatch.setattr("zephyr.etcd.client.IDENTITY_CHECK_PAUSE_S", 0.01)
     dialogue = Dialogue(etcd.endpoint)
     client, looks = dialogue.client, []
     client._is_lagging = lambda: not looks.append(None)
     try:
         await dialogue.until_answered()
         await until(lambda: len(looks) > 10)
-        with patch.object(client, "_survey", AsyncMock()) as survey:
+        with patch.object(client, "_check_identities", AsyncMock()) as survey:
             looks.clear()
             await until(lambda: len(looks) > 10)
             assert not survey.called
@@ -551,7 +551,7 @@ async def test_a_failure_says_where_a_name_has_led():
 
 
 async def test_a_name_without_an_address_is_looked_up_for_each_call(etcd, monkeypatch):
-    monkeypatch.setattr(EtcdClient, "_survey", AsyncMock())  # A call would share the lookup of a survey.
+    monkeypatch.setattr(EtcdClient, "_check_identities", AsyncMock())  # A call would share the lookup of a survey.
     async with name_server() as server:
         dialogue = Dialogue(named(etcd), server=server)
         try:

@@ -4,7 +4,7 @@ import pytest
 
 from zephyr.config import Settings
 from zephyr.etcd.choice import KnownRing
-from zephyr.etcd.endpoints import LEARNED_MAX, NAMELESS, SURVEYS_BEFORE_CHANGE, Endpoints
+from zephyr.etcd.endpoints import IDENTITY_CHECKS_BEFORE_CHANGE, LEARNED_MAX, NAMELESS, Endpoints
 
 OURS, OTHER = 0xA1, 0xB2
 A, B, C, D = "a:2379", "b:2379", "c:2379", "d:2379"
@@ -21,8 +21,8 @@ def following(*urls, etcd=(A, B), **settings):
 
 
 def surveyed(endpoints, found):
-    for _ in range(SURVEYS_BEFORE_CHANGE):
-        endpoints.on_surveyed(found)
+    for _ in range(IDENTITY_CHECKS_BEFORE_CHANGE):
+        endpoints.on_identities_checked(found)
     return endpoints
 
 
@@ -59,9 +59,9 @@ def test_another_cluster_is_refused_while_a_member_of_the_known_one_answers(memb
 def test_another_cluster_is_accepted_at_a_configured_address_once_the_known_one_stays_silent():
     endpoints = following()
     for found in ({A: OTHER}, {A: OTHER, C: OURS}, {A: OTHER}):
-        endpoints.on_surveyed(DEAD | found)
+        endpoints.on_identities_checked(DEAD | found)
         assert endpoints.admit(A, OTHER)
-    endpoints.on_surveyed(DEAD | {A: OTHER, C: OTHER})
+    endpoints.on_identities_checked(DEAD | {A: OTHER, C: OTHER})
     assert endpoints.admit(A, OTHER) == ""
     assert (endpoints.learned, endpoints.usable) == ((), (A, B))
 

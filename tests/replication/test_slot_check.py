@@ -13,7 +13,7 @@ from zephyr.protocol.slot_states import IN_SYNC, RESUMED, UNTRUSTED
 from zephyr.replication.closing import LAG_MAX_S
 from zephyr.replication.repair.own_slots import LATE_WRITES_MAX, OwnSlots
 from zephyr.replication.repair.slot_check import RETRY_S
-from zephyr.replication.repair.survey import LEFT_OUT_S
+from zephyr.replication.repair.value_query import LEFT_OUT_S
 from zephyr.ring.record import AdminCommands
 from zephyr.store.record import record_version, version_after, version_unix_ms
 

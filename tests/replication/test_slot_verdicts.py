@@ -96,7 +96,7 @@ class Checker:
         """Let owners reply to all questions with a statement and a state. Return the keys that were asked about."""
         asked = set()
         for _ in range(2):
-            for call in self.values.survey.poll(replies, at(self.second), has_time=True):
+            for call in self.values.query.poll(replies, at(self.second), has_time=True):
                 keys, (statement, said) = ConfirmValues.decode(call.arguments).keys, replies[call.node_id]
                 reply = Confirmations(bytes([statement]) * len(keys), pack_states([(said, [SLOT, FAR_SLOT])]))
                 self.transfers.calls.on_answered(PeerAnswered(call.call_id, Status.OK, reply.encode()), at(self.second))

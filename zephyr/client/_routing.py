@@ -15,7 +15,7 @@ Each attempt is hedged: after a silence, a second node is asked too.
 
 Writes are not hedged, but `zephyr.client._write_watch` finds a silent node by them too.
 
-A *survey* runs in the background. It fetches the slot map if the ring has changed, and asks new addresses who they are.
+A *refresh* runs in the background. It fetches the slot map if the ring has changed, and asks new addresses who they are.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ from zephyr.client.messages import Request, Response, is_miss
 from zephyr.client.urls import Url
 from zephyr.system.clock import monotonic_s
 
-READS_PER_SURVEY = 16
+READS_PER_REFRESH = 16
 """A client that reads less often in its life, or in `REFRESH_S`, would gain nothing."""
 CONNECTION_GAP_MAX_S = 10.0
 """If each node would get a read less often, its connections would expire. A new one costs more than the saved hop."""
@@ -73,13 +73,13 @@ class Router:
         self.health_probe = HealthProbe(self.table)
         self._slots: SlotMap | None = None
         self._owners: tuple[list[Address | None], Sequence[int]] = [], ()
-        """Nodes in the failover order of the last survey, and for each slot the position of its first owner there.
+        """Nodes in the failover order of the last refresh, and for each slot the position of its first owner there.
 
         So a few nodes get most reads of a client, and the clients spread a hot key over its owners."""
         self._cold_reads = 0
         self._reads = 0
-        """The number of reads since the last survey."""
-        self._survey_at_s = self._read_s = self._gap_s = 0.0
+        """The number of reads since the last refresh."""
+        self._refresh_at_s = self._read_s = self._gap_s = 0.0
 
     def exchange(self, attempts: Attempts) -> Steps[Response]:
         """Get a response from some node. Raises ClientError."""
@@ -109,9 +109,9 @@ class Router:
         self._gap_s += (min(now_s - self._read_s, CONNECTION_GAP_MAX_S) - self._gap_s) * GAP_WEIGHT
         self._read_s = now_s
         self._reads += 1
-        if now_s >= self._survey_at_s and self._reads >= READS_PER_SURVEY:
-            self._survey_at_s, self._reads = now_s + REFRESH_S, 0
-            yield Background(self._survey())
+        if now_s >= self._refresh_at_s and self._reads >= READS_PER_REFRESH:
+            self._refresh_at_s, self._reads = now_s + REFRESH_S, 0
+            yield Background(self._refresh())
         if self._cold_reads > 0:
             self._cold_reads -= 1
         elif (owner := self._owner_of(key)) is not None and owner is not self.table.view().home:
@@ -133,7 +133,7 @@ class Router:
             return None
         return node if node in node.host.addresses else None
 
-    def _survey(self) -> Steps[None]:
+    def _refresh(self) -> Steps[None]:
         if (home := self.table.view().home) is None:
             return
         facts = (yield from self._ask_facts(home)) if home.id and monotonic_s() >= home.proxy_until_s else None

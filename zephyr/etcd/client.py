@@ -97,10 +97,10 @@ PING_PERIOD_MS = 5000
 PING_TIMEOUT_MS = 2000
 RETRY_PAUSE_MAX_S = 0.05
 """Longest random pause before the second try at another endpoint."""
-SURVEY_PERIOD_S = 5.0
-SURVEY_PAUSE_S = 0.5
+IDENTITY_CHECK_PERIOD_S = 5.0
+IDENTITY_CHECK_PAUSE_S = 0.5
 """Time between two identity checks, and the shortest such time while connections fail."""
-SURVEY_IN_USE_S = 60.0
+IDENTITY_CHECK_IN_USE_S = 60.0
 """Time between two identity checks of the IP address in use, and of the only one while the node lags. A new connection
 rarely leads elsewhere, and costs etcd much more than a call."""
 WATCH_METADATA = (("hasleader", "true"),)
@@ -188,9 +188,9 @@ class EtcdClient:
         """Finished calls, and their total time, by (call, result)."""
         self.endpoints = Endpoints(settings, rng.randrange(len(settings.etcd)))
         self._connection = _EtcdConnection(self.endpoints.usable[0])
-        self._survey_wanted = asyncio.Event()
-        self._surveyed = asyncio.Event()
-        self._surveyed_s = -inf
+        self._check_wanted = asyncio.Event()
+        self._checked = asyncio.Event()
+        self._checked_s = -inf
         self._token = ""
         self._authentication: asyncio.Task[None] | None = None
         self._tasks: Tasks = set()
@@ -278,11 +278,11 @@ class EtcdClient:
             connection.channel = connection.channel or channel  # Another call may have been quicker.
         if connection.cluster_id is None:
             cluster_id = await _identify(connection.channel, deadline_s)
-            self._surveyed_s = -inf  # etcd answers, and may be another cluster or have other members.
+            self._checked_s = -inf  # etcd answers, and may be another cluster or have other members.
             if refusal_reason := self.endpoints.admit(connection.address, cluster_id):
                 raise _rpc_error(grpc.StatusCode.UNAVAILABLE, refusal_reason)
-            connection.cluster_id, connection.trusted_until_s = cluster_id, monotonic_s() + SURVEY_IN_USE_S
-            self._survey_wanted.set()
+            connection.cluster_id, connection.trusted_until_s = cluster_id, monotonic_s() + IDENTITY_CHECK_IN_USE_S
+            self._check_wanted.set()
         return connection
 
     def _shown(self, address: str) -> str:
@@ -309,7 +309,7 @@ class EtcdClient:
     def _reconnect(self, address: str, reason: str) -> None:
         """Replace the connection. Calls on the old one end by their deadlines, but the watch has none."""
         self._connection = _EtcdConnection(address)
-        self._survey_wanted.set()
+        self._check_wanted.set()
         self._end_watch(self._watch_id, reason)
 
     # --- etcd's members -------------------------------------------------------------------------------
@@ -317,22 +317,22 @@ class EtcdClient:
     async def _follow_members(self) -> None:
         """Keep `endpoints` current, until cancelled."""
         if self.endpoints.undecided:
-            await self._survey_wanted.wait()  # The node has not read its state file before its first call.
+            await self._check_wanted.wait()  # The node has not read its state file before its first call.
         while True:
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(SURVEY_PERIOD_S):
-                    await self._survey_wanted.wait()
-            self._survey_wanted.clear()
-            if self._keeps_slow_connection() and monotonic_s() < self._surveyed_s + SURVEY_IN_USE_S:
+                async with asyncio.timeout(IDENTITY_CHECK_PERIOD_S):
+                    await self._check_wanted.wait()
+            self._check_wanted.clear()
+            if self._keeps_slow_connection() and monotonic_s() < self._checked_s + IDENTITY_CHECK_IN_USE_S:
                 continue  # Leave the CPU time to the lease's renewal.
-            self._surveyed_s = monotonic_s()
+            self._checked_s = monotonic_s()
             if self._connection.cluster_id and self.endpoints.cluster_id:
                 deadline_s = monotonic_s() + self._settings.etcd_timeout
                 with contextlib.suppress(grpc.aio.AioRpcError):  # The core's calls find out whether etcd is at fault.
                     await self._with_token(partial(self._list_members, deadline_s), deadline_s)
-            await (self._decide() if self.endpoints.undecided else self._survey())
-            self._surveyed.set()
-            await asyncio.sleep(SURVEY_PAUSE_S)
+            await (self._decide() if self.endpoints.undecided else self._check_identities())
+            self._checked.set()
+            await asyncio.sleep(IDENTITY_CHECK_PAUSE_S)
 
     async def _list_members(self, deadline_s: float, metadata: _Metadata) -> None:
         stub, before = stubs.ClusterStub((await self._admitted(deadline_s)).channel), self.endpoints.learned
@@ -342,13 +342,13 @@ class EtcdClient:
         if self.endpoints.learned != before:
             log.info("etcd-members", learned=",".join(self.endpoints.learned) or "none")
 
-    async def _survey(self) -> None:
+    async def _check_identities(self) -> None:
         endpoints = self.endpoints
         found = await self._identify_all(endpoints.configured)
         if endpoints.needs_spares(found):
             found |= await self._identify_all(endpoints.candidates)
         before = endpoints.cluster_id
-        endpoints.on_surveyed(found)
+        endpoints.on_identities_checked(found)
         if endpoints.cluster_id != before:
             detail = f"the etcd cluster {endpoints.cluster_id:x} takes the place of {before:x}"
             log.warning("etcd-cluster-changed", detail=detail)
@@ -362,7 +362,7 @@ class EtcdClient:
         asked = [] if is_unanimous(found) else [address for address in found if isinstance(found[address], int)]
         holdings = await asyncio.gather(*(self._stored_ring(item, is_alone=len(named(found)) <= 1) for item in asked))
         endpoints.decide(found, dict(zip(asked, holdings, strict=True)), self._knowledge(), monotonic_s())
-        endpoints.on_surveyed(found)
+        endpoints.on_identities_checked(found)
         self._connection = _EtcdConnection(endpoints.usable[0])
 
     async def _stored_ring(self, address: str, *, is_alone: bool) -> StoredRing:
@@ -390,7 +390,7 @@ class EtcdClient:
             if address == connection.address and connection.cluster_id and is_literal(parse_address(address)[0]):
                 if monotonic_s() < connection.trusted_until_s:
                     return connection.cluster_id
-                connection.trusted_until_s = monotonic_s() + SURVEY_IN_USE_S
+                connection.trusted_until_s = monotonic_s() + IDENTITY_CHECK_IN_USE_S
             deadline_s = monotonic_s() + self._settings.etcd_timeout
             try:
                 async with await self._open(address, deadline_s) as channel:
@@ -437,8 +437,8 @@ class EtcdClient:
     async def _run_call(self, effect: EtcdEffect) -> None:
         began_s = monotonic_s()
         if self.endpoints.undecided:
-            self._survey_wanted.set()
-            await self._surveyed.wait()
+            self._check_wanted.set()
+            await self._checked.wait()
         reason = self.endpoints.undecided
         event = EtcdCallFailed(effect, reason, definite=False) if reason else await self._call(effect)
         call = type(effect).__name__, "failed" if isinstance(event, EtcdCallFailed) else "ok"

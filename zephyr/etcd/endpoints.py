@@ -11,7 +11,7 @@ Configured addresses come from `--etcd`, and learned ones from the member list o
 A cluster that has answered at the same time as the known one is not its successor. If the node has had to accept such a
 cluster, it switches back as soon as the earlier one answers again.
 
-An identity check (`survey` in method names) asks addresses for the id of their cluster. Calls therefore never
+An identity check asks addresses for the id of their cluster. Calls therefore never
 wait for an advertised address that this node cannot reach.
 """
 
@@ -28,7 +28,7 @@ from zephyr.text.readers import format_address
 
 LEARNED_MAX = 32
 """Limit of learned addresses. etcd advises at most seven members, and each may advertise several."""
-SURVEYS_BEFORE_CHANGE = 2
+IDENTITY_CHECKS_BEFORE_CHANGE = 2
 """So many identity checks in a row must miss the known cluster. A single one may coincide with the end of a network
 fault."""
 
@@ -157,7 +157,7 @@ class Endpoints:
         """Return whether an identity check must go on to `candidates`, given the configured addresses' results."""
         return bool(self._failed or self._displaced) or any(result != self.cluster_id for result in found.values())
 
-    def on_surveyed(self, found: Mapping[str, int | str]) -> None:
+    def on_identities_checked(self, found: Mapping[str, int | str]) -> None:
         """Record the cluster id of each checked address, or the reason why it has reported none."""
         ids = {address: result for address, result in found.items() if isinstance(result, int)}
         self._named = {address: ids[address] for address in self.configured if ids.get(address, NAMELESS) != NAMELESS}
@@ -166,7 +166,7 @@ class Endpoints:
         self._misses = self._misses + 1 if is_missed else 0
         if self._displaced is not None and self._displaced[0] in ids.values():
             (self.cluster_id, self.learned), self._displaced, self._misses = self._displaced, None, 0
-        elif self._misses >= SURVEYS_BEFORE_CHANGE:
+        elif self._misses >= IDENTITY_CHECKS_BEFORE_CHANGE:
             successor = max(others, key=lambda other: (other not in self._strangers, others.count(other), other))
             earlier = self._displaced or (self.cluster_id, self.learned)
             self._displaced = earlier if successor in self._strangers else None

@@ -43,7 +43,7 @@ REBALANCING: Final = TransferPace(tries_max=10)
 SURPLUS_SCAN: Final = TransferPace(tries_max=5)
 ANTI_ENTROPY: Final = TransferPace(pause_s=0.005, retry_s=0.0)
 """A member that fails is left for the next round. The pause is this short only while there is a reason to hurry."""
-SURVEY: Final = TransferPace(pause_s=0.0, retry_s=0.1, tries_max=5)
+VALUE_QUERY: Final = TransferPace(pause_s=0.0, retry_s=0.1, tries_max=5)
 HINTS: Final = TransferPace(retry_s=1.0)
 LOSSES: Final = TransferPace(retry_s=1.0)
 USE_REPORTS: Final = TransferPace(pause_s=0.0, retry_s=2.0, is_control=False)

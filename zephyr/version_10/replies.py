@@ -17,7 +17,7 @@ from zephyr.protocol.model import NO_RING, Instant, RingVersion
 from zephyr.protocol.operations import AskForgotten, CheckKeys, CheckSavedKeys, ForgottenSlots, KeyStatements, Refusal
 from zephyr.protocol.peer import Status
 from zephyr.replication.repair.rebalancing import Rebalancing
-from zephyr.replication.repair.survey import asked_values
+from zephyr.replication.repair.value_query import asked_values
 from zephyr.ring.absence import UNRECORDED
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import VERSION_BYTES, record_is_tombstone, version_unix_ms

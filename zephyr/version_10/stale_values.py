@@ -29,7 +29,7 @@ from zephyr.protocol.pages import SlotPart, pack_page, unpack_page
 from zephyr.protocol.peer import Status
 from zephyr.replication.loss.completeness import LACKS_VALUES, PARTIAL
 from zephyr.replication.repair.rebalancing import Rebalancing
-from zephyr.replication.repair.survey import Survey, UnverifiedValue, keys_and_versions
+from zephyr.replication.repair.value_query import UnverifiedValue, ValueQuery, keys_and_versions
 from zephyr.ring.record import RingRecord
 from zephyr.store.record import VERSION_BYTES, record_is_tombstone, version_after
 from zephyr.version_10 import replies
@@ -53,7 +53,7 @@ class StaleValues:
         self._transfers = transfers = rebalancing.transfers
         self._settings = transfers.settings
         self._store = transfers.store
-        self._survey = Survey(transfers.store, transfers.calls, rebalancing.others, self)
+        self._query = ValueQuery(transfers.store, transfers.calls, rebalancing.others, self)
         self._record: RingRecord | None = None
         self._place: tuple[int, int] | None = None
         self._heard_unix_ms = now.unix_ms
@@ -91,7 +91,7 @@ class StaleValues:
     @property
     def has_slices(self) -> bool:
         """Whether `poll` needs time."""
-        return bool(self._searching) and self._survey.has_slices and self._may_ask
+        return bool(self._searching) and self._query.has_slices and self._may_ask
 
     @property
     def _may_ask(self) -> bool:
@@ -105,7 +105,7 @@ class StaleValues:
 
     def deadline(self) -> float:
         """Return the monotonic second at which `poll` has other work."""
-        return min(self._survey.deadline(), self._retry_s) if self.unchecked.slots and self._may_ask else inf
+        return min(self._query.deadline(), self._retry_s) if self.unchecked.slots and self._may_ask else inf
 
     def refusal(self) -> Refusal | None:
         """Return the reply to a peer that wants values, while it must get none."""
@@ -171,9 +171,9 @@ class StaleValues:
         self._before = version_after(self._transfers.clock.latest_unix_ms(now.unix_ms))
         self.unchecked.slots.clear()
         self.unchecked.slots.update({slot: set() for slot in slots})
-        self._survey.remove(self._searching)
+        self._query.remove(self._searching)
         self._unsearched, self._searching, self._undecided, self._silent = set(slots), set(slots), {}, {}
-        self._survey.add(slots)
+        self._query.add(slots)
 
     def ring_changed(self, record: RingRecord, now: Instant) -> None:
         """Put the watermarks into force with cluster version 11, before anything else follows a ring."""
@@ -198,16 +198,16 @@ class StaleValues:
             for slot in due:
                 del self._silent[slot]
             self._searching.update(due)
-            self._survey.add(due)
+            self._query.add(due)
             self._retry_s = now.monotonic_s + RETRY_S if len(due) < len(waiting) else inf
-        return self._survey.poll(living, now, has_time=has_time)
+        return self._query.poll(living, now, has_time=has_time)
 
     def _may_be_decided(self, slot: int, living: Container[NodeId]) -> bool:
         """Return whether an owner that a slot waits for runs again, or has lost its place."""
         others = self._rebalancing.others(slot)
         return any(owner in living or owner not in others for owner in self._silent[slot])
 
-    # --- the rules of the survey ----------------------------------------------------------------------
+    # --- the rules of the value query ----------------------------------------------------------------------
 
     def is_unverified(self, slot: int, key: Key, version: Version) -> bool:
         """Return whether to ask about a value."""

@@ -75,7 +75,7 @@ class StoreNode:
         rebalancing.checks.poll(living, now, has_time=True)
         while rebalancing.checks.has_slices:
             rebalancing.checks.poll(living, now, has_time=True)
-        return calls + rebalancing.value_check.survey.poll(living, now, has_time=True)
+        return calls + rebalancing.value_check.query.poll(living, now, has_time=True)
 
     def put(self, key: bytes, value: bytes | None, second: float = 0.0) -> bytes:
         version = self.clock.stamp(at(second).unix_ms)

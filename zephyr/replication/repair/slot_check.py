@@ -119,7 +119,7 @@ class SlotChecks:
     @property
     def has_slices(self) -> bool:
         """Whether `poll` would judge slots. The copies that they still lack come first."""
-        return len(self._due) > 0 and not self._values.survey.has_copies
+        return len(self._due) > 0 and not self._values.query.has_copies
 
     def deadline(self) -> float:
         """Return the monotonic second at which `poll` has other work."""

@@ -27,8 +27,8 @@ from zephyr.protocol.slot_states import SlotState, unpack_states
 from zephyr.replication.confirmation import Tally, Voters, voters_of
 from zephyr.replication.loss.audit import LossAudit
 from zephyr.replication.repair.own_slots import OwnSlots
-from zephyr.replication.repair.survey import Survey, UnverifiedValue, asked_values, keys_and_versions
 from zephyr.replication.repair.transfer import TransferContext
+from zephyr.replication.repair.value_query import UnverifiedValue, ValueQuery, asked_values, keys_and_versions
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import VERSION_BYTES, record_is_tombstone
 
@@ -74,23 +74,23 @@ class ValueCheck:
         self._audit = audit
         self._states: dict[NodeId, dict[int, SlotState]] = {}
         """What the owners have said of the slots of the current page."""
-        self.survey = Survey(transfers.store, transfers.calls, others_of, self)
-        self.survey.copies = transfers.unverified_copies
+        self.query = ValueQuery(transfers.store, transfers.calls, others_of, self)
+        self.query.copies = transfers.unverified_copies
 
     def begin(self, unverified_slots: dict[int, UnverifiedSlot]) -> None:
         """Check these slots, in place of any earlier check of them."""
         self.cancel(unverified_slots)
         self.unverified_slots.update(unverified_slots)
-        self.survey.add(unverified_slots)
+        self.query.add(unverified_slots)
 
     def cancel(self, slots: Iterable[int]) -> None:
         """Give up the checks of these slots."""
         if self.unverified_slots and (
             cancelled := {slot for slot in slots if self.unverified_slots.pop(slot, None) is not None}
         ):
-            self.survey.remove(cancelled)
+            self.query.remove(cancelled)
 
-    # --- the rules of the survey ----------------------------------------------------------------------
+    # --- the rules of the value query ----------------------------------------------------------------------
 
     def is_unverified(self, slot: int, _key: Key, version: Version) -> bool:
         """Return whether to ask about a value."""

@@ -1,4 +1,4 @@
-"""A survey asks the other owners about single values, page by page. Its `Judge` chooses the values, and decides.
+"""A value query asks the other owners about single values, page by page. Its `QueryRules` chooses the values, and decides.
 
 The values come from a search of some slots, in time slices, or are copies that wait outside the store. One page is
 under way at a time. An owner that does not answer is left out for a while, so that it delays only one page.
@@ -46,8 +46,8 @@ class UnverifiedValue:
         self.said: dict[NodeId, int] = {}
 
 
-class Judge(Protocol):
-    """The rules of a survey."""
+class QueryRules(Protocol):
+    """The rules of a value query."""
 
     def is_unverified(self, slot: int, key: Key, version: Version) -> bool:
         """Return whether to ask about a value."""
@@ -69,19 +69,21 @@ class _Question:
     """The call to one owner, which is repeated a few times."""
 
     def __init__(self, calls: Calls) -> None:
-        self.caller = PacedCaller(calls, pacing.SURVEY)
+        self.caller = PacedCaller(calls, pacing.VALUE_QUERY)
         self.values: list[UnverifiedValue] = []
 
 
-class Survey:
+class ValueQuery:
     """Searches slots for unverified values, and collects the statements of their other owners."""
 
-    def __init__(self, store: Store, calls: Calls, others_of: Callable[[int], Iterable[NodeId]], judge: Judge) -> None:
+    def __init__(
+        self, store: Store, calls: Calls, others_of: Callable[[int], Iterable[NodeId]], judge: QueryRules
+    ) -> None:
         self.copies: deque[UnverifiedValue] = deque()
         self._store = store
         self._calls = calls
         self._others_of = others_of
-        self._judge = judge
+        self._rules = judge
         self._slots: dict[int, int] = {}
         """The slots to search, in order -> the position at which the search goes on."""
         self._found: deque[UnverifiedValue] = deque()
@@ -133,13 +135,13 @@ class Survey:
         effects = self._ask(living, now)
         if self._page and not self._questions:
             page, self._page = self._page, []
-            self._judge.decide(page, now)
+            self._rules.decide(page, now)
             # As between the pages of a transfer, clients get as much time as the page has taken.
             self._due_s = now.monotonic_s + (now.monotonic_s - self._asked_s) * len(page) / PAGE_KEYS_MAX
         if not (self._page or self._found):
             searched, self._searched = self._searched, []
             for slot in searched:
-                self._judge.end_slot(slot, now)
+                self._rules.end_slot(slot, now)
         return effects
 
     def _search(self) -> None:
@@ -150,7 +152,7 @@ class Survey:
             entries = store.entries(leaf)
             for key, record in entries.items():
                 version = record[:VERSION_BYTES]
-                if not record_is_tombstone(record) and self._judge.is_unverified(slot, key, version):
+                if not record_is_tombstone(record) and self._rules.is_unverified(slot, key, version):
                     self._found.append(UnverifiedValue(slot, key, version))
             steps, count = steps + 1 + len(entries), count + 1
             self._slots[slot] = range_positions(leaf)[1]
@@ -180,14 +182,14 @@ class Survey:
             if node_id not in living or now.monotonic_s < self._left_out.get(node_id, -inf):
                 del self._questions[node_id]
             elif caller.is_due(now):
-                request = self._judge.question(question.values, now)
+                request = self._rules.question(question.values, now)
                 effects.append(caller.call(node_id, request, partial(self._take, node_id, question), now))
         return effects
 
     def _take(self, node_id: NodeId, question: _Question, event: PeerAnswered, _now: Instant) -> None:
         if self._questions.get(node_id) is not question or event.status != Status.OK:
             return
-        statements = self._judge.read(node_id, event.payload)
+        statements = self._rules.read(node_id, event.payload)
         if len(statements) != len(question.values):
             raise ValidationError("a statement for each key")
         for at, value in enumerate(question.values):

@@ -1,4 +1,4 @@
-"""A survey asks about each value unverified once, in bounded steps, and no owner holds it up for long."""
+"""A value query asks about each value unverified once, in bounded steps, and no owner holds it up for long."""
 
 from math import inf
 
@@ -11,13 +11,13 @@ from zephyr.protocol.limits import PAGE_BYTES_MAX, PAGE_KEYS_MAX
 from zephyr.protocol.operations import Confirmations, ConfirmValues
 from zephyr.protocol.peer import Status
 from zephyr.replication import pacing
-from zephyr.replication.repair import survey
-from zephyr.replication.repair.survey import (
+from zephyr.replication.repair import value_query as query
+from zephyr.replication.repair.value_query import (
     LEFT_OUT_S,
     PAGE_SLOTS_MAX,
     SLICE_STEPS,
-    Survey,
     UnverifiedValue,
+    ValueQuery,
     asked_values,
     keys_and_versions,
 )
@@ -29,14 +29,14 @@ PEERS = ("n2", "n3")
 
 
 class Surveyor:
-    """A judge that doubts all values, and notes what the survey tells it."""
+    """A judge that doubts all values, and notes what the value query tells it."""
 
     def __init__(self, keys=()):
         self.node, self.second = StoreNode("n1"), 1.0
         for key in keys:
             self.node.put(key, b"value")
-        self.survey = Survey(self.node.store, self.node.transfers.calls, lambda _slot: PEERS, self)
-        self.survey.add(sorted(set(map(key_slot, keys))))
+        self.query = ValueQuery(self.node.store, self.node.transfers.calls, lambda _slot: PEERS, self)
+        self.query.add(sorted(set(map(key_slot, keys))))
         self.seen, self.pages, self.ended, self.callees = [], [], [], []
 
     def is_unverified(self, _slot, key, _version):
@@ -58,7 +58,7 @@ class Surveyor:
 
     def poll(self, living=PEERS, *, has_time=True, after_s=0.01):
         self.second += after_s
-        calls = self.survey.poll(living, at(self.second), has_time=has_time)
+        calls = self.query.poll(living, at(self.second), has_time=has_time)
         self.callees += [call.node_id for call in calls]
         return calls
 
@@ -67,7 +67,7 @@ class Surveyor:
         self.node.transfers.calls.on_answered(PeerAnswered(call.call_id, status, reply.encode()), at(self.second))
 
     def run(self, living=PEERS, answering=PEERS):
-        while self.survey.has_slices or self.survey.deadline() < inf:
+        while self.query.has_slices or self.query.deadline() < inf:
             assert self.second < 60
             seen_count = len(self.seen)
             for call in self.poll(living):
@@ -96,7 +96,7 @@ def test_bounded_pages_name_each_value_once_before_its_slot_ends(name, count):
 def test_a_search_needs_time_skips_tombstones_and_covers_few_slots_at_once():
     judge = Surveyor()
     judge.node.put(b"{3560}deleted", None)
-    judge.survey.add(range(SLOTS))
+    judge.query.add(range(SLOTS))
     judge.poll(has_time=False)
     assert judge.ended == []
     judge.poll()
@@ -115,7 +115,7 @@ def test_a_silent_owner_delays_one_page_and_is_asked_again_later():
     assert judge.pages == [{b"key": {"n2": 0}}]
     for pause_s, callees in (0, ["n2"]), (LEFT_OUT_S, list(PEERS)):
         judge.second, judge.callees, judge.ended = judge.second + pause_s, [], []
-        judge.survey.add([key_slot(b"key")])
+        judge.query.add([key_slot(b"key")])
         judge.run()
         assert judge.callees == callees
 
@@ -123,7 +123,7 @@ def test_a_silent_owner_delays_one_page_and_is_asked_again_later():
 def test_the_judge_hears_nothing_of_a_slot_that_was_given_up_during_its_page():
     judge = Surveyor([b"kept", b"given up"])
     calls = judge.poll()
-    judge.survey.remove({key_slot(b"given up")})
+    judge.query.remove({key_slot(b"given up")})
     for call in calls:
         judge.answer(call)
     judge.run()
@@ -132,13 +132,13 @@ def test_the_judge_hears_nothing_of_a_slot_that_was_given_up_during_its_page():
 
 def test_copies_that_wait_outside_the_store_come_first():
     judge = Surveyor([b"stored"])
-    judge.survey.copies.append(UnverifiedValue(key_slot(b"copy"), b"copy", VERSION_ZERO, b"record"))
+    judge.query.copies.append(UnverifiedValue(key_slot(b"copy"), b"copy", VERSION_ZERO, b"record"))
     calls = judge.poll()
-    assert judge.survey.has_copies
+    assert judge.query.has_copies
     for call in calls:
         judge.answer(call)
     judge.run()
-    assert ([list(page) for page in judge.pages], judge.survey.has_copies) == ([[b"copy"], [b"stored"]], False)
+    assert ([list(page) for page in judge.pages], judge.query.has_copies) == ([[b"copy"], [b"stored"]], False)
 
 
 def test_a_question_pairs_each_key_with_its_version():
@@ -148,7 +148,7 @@ def test_a_question_pairs_each_key_with_its_version():
 
 def test_a_slot_that_was_given_up_before_its_search_is_not_searched():
     judge = Surveyor([b"given up"])
-    judge.survey.remove({key_slot(b"given up")})
+    judge.query.remove({key_slot(b"given up")})
     judge.run()
     assert judge.seen == judge.ended == []
 
@@ -156,10 +156,10 @@ def test_a_slot_that_was_given_up_before_its_search_is_not_searched():
 def test_a_single_copy_is_due_at_once_and_a_stored_value_is_no_copy():
     judge = Surveyor([b"stored"])
     judge.poll()
-    assert not judge.survey.has_copies
+    assert not judge.query.has_copies
     judge = Surveyor()
-    judge.survey.copies.append(UnverifiedValue(key_slot(b"copy"), b"copy", VERSION_ZERO, b"record"))
-    assert (judge.survey.has_copies, judge.survey.deadline()) == (True, -inf)
+    judge.query.copies.append(UnverifiedValue(key_slot(b"copy"), b"copy", VERSION_ZERO, b"record"))
+    assert (judge.query.has_copies, judge.query.deadline()) == (True, -inf)
 
 
 # --- pace ---------------------------------------------------------------------------------------------
@@ -167,16 +167,16 @@ def test_a_single_copy_is_due_at_once_and_a_stored_value_is_no_copy():
 
 @pytest.mark.parametrize(("steps", "count"), [(SLICE_STEPS, PAGE_SLOTS_MAX), (8, 8)], ids=["slots", "steps"])
 def test_a_slice_of_empty_slots_ends_at_the_first_limit_that_it_reaches(monkeypatch, steps, count):
-    monkeypatch.setattr(survey, "SLICE_STEPS", steps)
+    monkeypatch.setattr(query, "SLICE_STEPS", steps)
     judge = Surveyor()
-    judge.survey.add(range(2 * SLICE_STEPS))
+    judge.query.add(range(2 * SLICE_STEPS))
     judge.poll()
     assert judge.ended == list(range(count))
 
 
 @pytest.mark.parametrize(("spare_bytes", "counts"), [(0, [2, 1]), (1, [3])])
 def test_a_page_ends_with_the_value_that_fills_it(monkeypatch, spare_bytes, counts):
-    monkeypatch.setattr(survey, "PAGE_BYTES_MAX", 2 * (1 + VERSION_BYTES) + spare_bytes)
+    monkeypatch.setattr(query, "PAGE_BYTES_MAX", 2 * (1 + VERSION_BYTES) + spare_bytes)
     judge = Surveyor([b"a", b"b", b"c"])
     judge.run()
     assert [len(page) for page in judge.pages] == counts
@@ -184,8 +184,8 @@ def test_a_page_ends_with_the_value_that_fills_it(monkeypatch, spare_bytes, coun
 
 def test_the_search_of_a_large_slot_goes_on_only_when_all_that_it_has_found_is_decided(monkeypatch):
     monkeypatch.setattr(tree, "LEAF_ENTRIES_MAX", 16)
-    monkeypatch.setattr(survey, "SLICE_STEPS", 8)
-    monkeypatch.setattr(survey, "PAGE_KEYS_MAX", 2)
+    monkeypatch.setattr(query, "SLICE_STEPS", 8)
+    monkeypatch.setattr(query, "PAGE_KEYS_MAX", 2)
     judge = Surveyor([b"{tag}%d" % number for number in range(40)])
     searches = 0
     while not judge.ended:
@@ -200,32 +200,32 @@ def test_the_search_of_a_large_slot_goes_on_only_when_all_that_it_has_found_is_d
 
 
 def test_a_full_page_is_followed_by_a_pause_as_long_as_it_took(monkeypatch):
-    monkeypatch.setattr(survey, "PAGE_KEYS_MAX", 1)
+    monkeypatch.setattr(query, "PAGE_KEYS_MAX", 1)
     judge = Surveyor([b"first"])
     for call in judge.poll(after_s=0):
         judge.answer(call)
     judge.poll(after_s=0.5)
-    assert (judge.survey.has_slices, judge.survey.deadline()) == (False, inf), "nothing is left to do"
+    assert (judge.query.has_slices, judge.query.deadline()) == (False, inf), "nothing is left to do"
     judge.node.put(b"second", b"value")
-    judge.survey.add([key_slot(b"second")])
-    assert (judge.survey.has_slices, judge.survey.deadline()) == (False, judge.second + 0.5)
+    judge.query.add([key_slot(b"second")])
+    assert (judge.query.has_slices, judge.query.deadline()) == (False, judge.second + 0.5)
     assert judge.poll(after_s=0.25) == []
     assert len(judge.poll(after_s=0.25)) == len(PEERS)
 
 
 def test_a_search_asks_for_time_and_sets_no_timer():
     judge = Surveyor()
-    assert not judge.survey.has_slices
-    judge.survey.add([0])
-    assert (judge.survey.has_slices, judge.survey.deadline()) == (True, inf)
+    assert not judge.query.has_slices
+    judge.query.add([0])
+    assert (judge.query.has_slices, judge.query.deadline()) == (True, inf)
 
 
 def test_a_slot_ends_although_the_values_that_it_has_waited_for_were_given_up(monkeypatch):
-    monkeypatch.setattr(survey, "PAGE_KEYS_MAX", 1)
+    monkeypatch.setattr(query, "PAGE_KEYS_MAX", 1)
     first, second = sorted([b"a", b"b"], key=key_slot)
     judge = Surveyor([first, second])
     judge.poll(living=())
-    judge.survey.remove({key_slot(second)})
+    judge.query.remove({key_slot(second)})
     judge.run()
     assert judge.ended == [key_slot(first)]
 
@@ -235,19 +235,19 @@ def test_a_slot_ends_although_the_values_that_it_has_waited_for_were_given_up(mo
 
 def test_a_refusal_is_no_statement_and_the_owner_is_left_out_after_a_few_of_them():
     judge = Surveyor([b"key"])
-    for _ in range(pacing.SURVEY.tries_max + 1):
+    for _ in range(pacing.VALUE_QUERY.tries_max + 1):
         for call in judge.poll(after_s=0.125):
             judge.answer(call, Status.OK if call.node_id == "n2" else Status.OVERLOADED)
-    assert (judge.callees.count("n3"), judge.pages) == (pacing.SURVEY.tries_max, [{b"key": {"n2": 0}}])
+    assert (judge.callees.count("n3"), judge.pages) == (pacing.VALUE_QUERY.tries_max, [{b"key": {"n2": 0}}])
 
 
 def test_each_silent_owner_is_left_out_for_its_own_time(monkeypatch):
-    monkeypatch.setattr(survey, "LEFT_OUT_S", 16)
+    monkeypatch.setattr(query, "LEFT_OUT_S", 16)
     judge = Surveyor([b"key"])
 
     def callees_at(second, living=PEERS):
         judge.ended = []
-        judge.survey.add([key_slot(b"key")])
+        judge.query.add([key_slot(b"key")])
         return [call.node_id for call in judge.poll(living, after_s=second - judge.second)]
 
     for second, owner in (2, "n2"), (8, "n3"):
