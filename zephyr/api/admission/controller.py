@@ -27,7 +27,7 @@ from zephyr.api.admission.queues import AdmissionGate, InFlightLimit, QueuedWork
 from zephyr.api.admission.reservation import SMALL_BYTES, TINY_BYTES, Reservation
 from zephyr.api.errors import RefusedError
 from zephyr.api.faults import report_fault
-from zephyr.api.silence import SilenceTimer
+from zephyr.api.service_timer import ServiceTimer
 from zephyr.config import Settings
 from zephyr.resources.ledger import ClientAccount, MemoryLedger
 from zephyr.resources.request_policy import BATCH_CLAIMS_MAX, fits_small
@@ -204,7 +204,7 @@ class Caller:
         """The reading of `zephyr.system.pauses.Pauses` from before the current request arrived."""
         self.arrival_s = inf
         """The monotonic time at which the current write has arrived (`zephyr.api.arrivals`)."""
-        self.silence: SilenceTimer | None = None
+        self.silence: ServiceTimer | None = None
         """None in HTTP, where service extends no deadline."""
         self._seen_open_s = -inf
         self.signature = os.urandom(SIGNATURE_BYTES)

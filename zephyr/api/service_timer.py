@@ -19,7 +19,7 @@ from typing import Final
 PUSH_RANGES_MAX: Final = 16
 
 
-class SilenceTimer:
+class ServiceTimer:
     """Tracks when one connection was last served, and when its last gap ended."""
 
     def __init__(self, timeout_s: float) -> None:
