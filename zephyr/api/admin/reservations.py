@@ -120,9 +120,9 @@ class DiskReservations:
         if len(self._tasks) >= STOP_COMMANDS_MAX or (
             verb == "reserve" and len(self._expiry_timers) >= STOP_COMMANDS_MAX
         ):
-            return msgspec.to_builtins(DiskReservationResult("too many stops are under way"))
+            return dict(msgspec.to_builtins(DiskReservationResult("too many stops are under way")))
         work = self._reserve(by) if verb == "reserve" else self._release(by)
-        return msgspec.to_builtins(await asyncio.shield(spawn(asyncio.get_running_loop(), work, self._tasks)))
+        return dict(msgspec.to_builtins(await asyncio.shield(spawn(asyncio.get_running_loop(), work, self._tasks))))
 
     async def _reserve(self, by: NodeId) -> DiskReservationResult:
         async with self._lock:
