@@ -24,8 +24,8 @@ from tests.support.api.page_documents import (
 )
 from tests.support.processes.debug_browser import LAPTOP, take_pictures
 from tests.support.simulation.cluster import start_cluster
-from zephyr.chaos.sim.admin import debug_cluster
-from zephyr.chaos.sim.machines import MachineSimulation
+from zephyr.chaos.sim.world.admin import debug_cluster
+from zephyr.chaos.sim.world.machines import MachineSimulation
 
 pytestmark = [pytest.mark.browser, pytest.mark.timeout(120)]
 

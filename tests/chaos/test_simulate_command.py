@@ -10,8 +10,8 @@ import pytest
 from zephyr.chaos import simulate
 from zephyr.chaos.checks.verdicts import Report
 from zephyr.chaos.scenarios import SCENARIOS, SEEDS_EACH_NIGHT_MAX, SERVED_TOO_LITTLE, first_seed_of
-from zephyr.chaos.sim.gossip_scenarios import Case, Result
-from zephyr.chaos.sim.message_scenarios import MessagesRun
+from zephyr.chaos.sim.scenarios.gossip_scenarios import Case, Result
+from zephyr.chaos.sim.scenarios.message_scenarios import MessagesRun
 
 
 @pytest.fixture

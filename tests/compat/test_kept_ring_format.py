@@ -3,9 +3,9 @@
 from dataclasses import replace
 from pathlib import Path
 
-from zephyr.chaos.sim.faults import SETTINGS
-from zephyr.chaos.sim.network import EPOCH_UNIX_MS
-from zephyr.chaos.sim.simulator import Simulation
+from zephyr.chaos.sim.nemesis.faults import SETTINGS
+from zephyr.chaos.sim.world.network import EPOCH_UNIX_MS
+from zephyr.chaos.sim.world.simulator import Simulation
 from zephyr.membership.kept_ring import pack, unpack
 
 GOLDEN = Path(__file__).with_name("kept_ring_1.ring").read_bytes()

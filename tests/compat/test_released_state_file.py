@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from zephyr.chaos.sim.faults import SETTINGS
-from zephyr.chaos.sim.network import EPOCH_UNIX_MS
-from zephyr.chaos.sim.simulator import Simulation
+from zephyr.chaos.sim.nemesis.faults import SETTINGS
+from zephyr.chaos.sim.world.network import EPOCH_UNIX_MS
+from zephyr.chaos.sim.world.simulator import Simulation
 from zephyr.protocol.keys import record_key
 from zephyr.redis.requests import replies_for, request_for
 from zephyr.replication.loss.completeness import COMPLETE, pack_completeness

@@ -11,8 +11,8 @@ from tests.support.api.page_documents import info, member, views
 from tests.support.simulation.cluster import node_ids, start_cluster
 from zephyr.api.admin.health import health_page
 from zephyr.api.admin.history import STEP_S, LoadHistory
-from zephyr.chaos.sim.admin import debug_cluster
-from zephyr.chaos.sim.machines import MachineSimulation
+from zephyr.chaos.sim.world.admin import debug_cluster
+from zephyr.chaos.sim.world.machines import MachineSimulation
 from zephyr.diagnosis.findings import diagnose
 from zephyr.diagnosis.load import node_loads
 from zephyr.diagnosis.overview import overview

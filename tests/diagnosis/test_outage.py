@@ -9,8 +9,8 @@ import pytest
 
 from tests.support.api.surveys import NOW_MS, Documents
 from zephyr.api.admin.health import health_page
-from zephyr.chaos.sim.page_judge import screen_of
-from zephyr.chaos.sim.paging import PAGING_RULES, paging
+from zephyr.chaos.sim.judges.page_judge import screen_of
+from zephyr.chaos.sim.judges.paging import PAGING_RULES, paging
 from zephyr.diagnosis import outage
 from zephyr.diagnosis.catalogue import KINDS, finding, has_trait
 from zephyr.diagnosis.outage import impact_of

@@ -5,8 +5,8 @@ from itertools import combinations
 import pytest
 
 from tests.support.simulation.cluster import node_ids, start_cluster
-from zephyr.chaos.sim.admin import debug_cluster
-from zephyr.chaos.sim.machines import MachineSimulation
+from zephyr.chaos.sim.world.admin import debug_cluster
+from zephyr.chaos.sim.world.machines import MachineSimulation
 from zephyr.protocol.requests import ReadRequest, WriteRequest
 
 

@@ -7,8 +7,8 @@ import pytest
 
 from tests.support.api.member_changes_script import Script
 from tests.support.simulation.cluster import start_cluster
-from zephyr.chaos.sim.admin import cluster_health, debug_cluster
-from zephyr.chaos.sim.machines import MachineSimulation
+from zephyr.chaos.sim.world.admin import cluster_health, debug_cluster
+from zephyr.chaos.sim.world.machines import MachineSimulation
 from zephyr.node.member_changes import CHANGES_MAX
 
 

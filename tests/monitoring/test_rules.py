@@ -9,7 +9,7 @@ import yaml
 
 from tools.monitoring.__main__ import ROOT
 from tools.reference.runbook_entries import entries
-from zephyr.chaos.sim.paging import EXEMPT_RULES, PAGING_RULES
+from zephyr.chaos.sim.judges.paging import EXEMPT_RULES, PAGING_RULES
 
 FOLDER = ROOT / "deploy/monitoring"
 RULES = (FOLDER / "rules.yml").read_text()

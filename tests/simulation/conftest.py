@@ -5,7 +5,7 @@ import gc
 import pytest
 
 from tests.support.simulation.membership import seeded_cluster
-from zephyr.chaos.sim.simulator import Simulation
+from zephyr.chaos.sim.world.simulator import Simulation
 from zephyr.runtime.tuning import COLLECT_AFTER
 
 

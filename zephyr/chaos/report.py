@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from zephyr.chaos.checks.verdicts import judged_share
 from zephyr.chaos.scenarios import SCENARIOS, Recorded
-from zephyr.chaos.sim.gossip_scenarios import LIFEGUARD_ARMS, Case, Result
+from zephyr.chaos.sim.scenarios.gossip_scenarios import LIFEGUARD_ARMS, Case, Result
 
 WILSON_Z = 1.959964
 """Quantile for a two-sided interval of 95 %."""

@@ -7,20 +7,20 @@ from collections.abc import Callable
 from datetime import date
 from typing import Literal, NamedTuple, Protocol
 
-from zephyr.chaos.sim import claims_scenarios as claims
-from zephyr.chaos.sim import gossip_scenarios as gossip
-from zephyr.chaos.sim import group_scenarios as groups
-from zephyr.chaos.sim import growth_scenarios as growth
-from zephyr.chaos.sim import late_scenarios as late
-from zephyr.chaos.sim import loss_scenarios as losses
-from zephyr.chaos.sim import message_scenarios as messages
-from zephyr.chaos.sim import mixed_scenarios as mixed
-from zephyr.chaos.sim import restart_scenarios as restarts
-from zephyr.chaos.sim import takeover_scenarios as takeovers
-from zephyr.chaos.sim import tracking_scenarios as tracking
-from zephyr.chaos.sim import transfer_scenarios as transfers
-from zephyr.chaos.sim.cluster_scenarios import run_seed
-from zephyr.chaos.sim.gossip_scenarios import Case, Result
+from zephyr.chaos.sim.scenarios import claims_scenarios as claims
+from zephyr.chaos.sim.scenarios import gossip_scenarios as gossip
+from zephyr.chaos.sim.scenarios import group_scenarios as groups
+from zephyr.chaos.sim.scenarios import growth_scenarios as growth
+from zephyr.chaos.sim.scenarios import late_scenarios as late
+from zephyr.chaos.sim.scenarios import loss_scenarios as losses
+from zephyr.chaos.sim.scenarios import message_scenarios as messages
+from zephyr.chaos.sim.scenarios import mixed_scenarios as mixed
+from zephyr.chaos.sim.scenarios import restart_scenarios as restarts
+from zephyr.chaos.sim.scenarios import takeover_scenarios as takeovers
+from zephyr.chaos.sim.scenarios import tracking_scenarios as tracking
+from zephyr.chaos.sim.scenarios import transfer_scenarios as transfers
+from zephyr.chaos.sim.scenarios.cluster_scenarios import run_seed
+from zephyr.chaos.sim.scenarios.gossip_scenarios import Case, Result
 
 SEEDS_EACH_NIGHT_MAX = 10_000
 SERVED_TOO_LITTLE = "the run served too little to show anything"

@@ -28,9 +28,10 @@ from zephyr.chaos.checks.history import write_history
 from zephyr.chaos.checks.verdicts import judged_share
 from zephyr.chaos.report import Table, tables
 from zephyr.chaos.scenarios import SCENARIOS, SERVED_TOO_LITTLE, Plan, Recorded, first_seed_of
-from zephyr.chaos.sim import claims_scenarios as claims
-from zephyr.chaos.sim.cluster_scenarios import RandomRun, log_digest
-from zephyr.chaos.sim.gossip_scenarios import (
+from zephyr.chaos.sim.judges.page_judge import PageJudge
+from zephyr.chaos.sim.scenarios import claims_scenarios as claims
+from zephyr.chaos.sim.scenarios.cluster_scenarios import RandomRun, log_digest
+from zephyr.chaos.sim.scenarios.gossip_scenarios import (
     LIFEGUARD_ARMS,
     LIFEGUARD_LOSSES,
     LIFEGUARD_STARVED,
@@ -38,8 +39,7 @@ from zephyr.chaos.sim.gossip_scenarios import (
     Result,
     parse_case,
 )
-from zephyr.chaos.sim.gossip_scenarios import SCENARIOS as GOSSIP_SCENARIOS
-from zephyr.chaos.sim.page_judge import PageJudge
+from zephyr.chaos.sim.scenarios.gossip_scenarios import SCENARIOS as GOSSIP_SCENARIOS
 from zephyr.config import GOSSIP_PACES
 
 WIDTH = 200

@@ -8,9 +8,9 @@ import yaml
 
 from tests.support.simulation.cluster import start_cluster
 from tools.monitoring.__main__ import ROOT
-from zephyr.chaos.sim.admin import scrape
-from zephyr.chaos.sim.machines import MachineSimulation
-from zephyr.chaos.sim.paging import PAGING_RULES
+from zephyr.chaos.sim.judges.paging import PAGING_RULES
+from zephyr.chaos.sim.world.admin import scrape
+from zephyr.chaos.sim.world.machines import MachineSimulation
 from zephyr.protocol.model import WriteRequest
 from zephyr.telemetry.causes import SKEW_S
 

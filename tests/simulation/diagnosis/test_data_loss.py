@@ -4,12 +4,12 @@ from dataclasses import replace
 
 import pytest
 
-from zephyr.chaos.sim.faults import SETTINGS
-from zephyr.chaos.sim.full_cache import ROOM, VALUE, full_settings
-from zephyr.chaos.sim.gossip_scenarios import Case
-from zephyr.chaos.sim.loss_scenarios import LossCluster, LossRun, run_case
+from zephyr.chaos.sim.clients.full_cache import ROOM, VALUE, full_settings
+from zephyr.chaos.sim.nemesis.faults import SETTINGS
 from zephyr.chaos.sim.operations.play import Play
 from zephyr.chaos.sim.operations.steps import parse_sequence
+from zephyr.chaos.sim.scenarios.gossip_scenarios import Case
+from zephyr.chaos.sim.scenarios.loss_scenarios import LossCluster, LossRun, run_case
 from zephyr.protocol.events import SilentEvictionRequested
 from zephyr.protocol.loss_report import RETENTION_MS, slot_share
 from zephyr.protocol.model import FlushRequest, WriteRequest

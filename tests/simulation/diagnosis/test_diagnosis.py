@@ -8,8 +8,8 @@ from typing import NamedTuple
 import pytest
 
 from tests.support.simulation.cluster import gossip_seeds, node_ids, start_cluster
-from zephyr.chaos.sim.admin import cluster_health, debug_cluster
-from zephyr.chaos.sim.machines import MachineSimulation
+from zephyr.chaos.sim.world.admin import cluster_health, debug_cluster
+from zephyr.chaos.sim.world.machines import MachineSimulation
 from zephyr.node.view import NodeView
 from zephyr.protocol.model import CLUSTER_VERSION_MAX
 from zephyr.telemetry.metrics import Metrics

@@ -7,8 +7,8 @@ from typing import NamedTuple
 import pytest
 
 from tests.support.simulation.cluster import start_cluster
-from zephyr.chaos.sim.admin import cluster_health, debug_cluster
-from zephyr.chaos.sim.machines import MachineSimulation
+from zephyr.chaos.sim.world.admin import cluster_health, debug_cluster
+from zephyr.chaos.sim.world.machines import MachineSimulation
 
 pytestmark = pytest.mark.timeout(3600)
 

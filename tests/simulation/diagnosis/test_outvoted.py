@@ -3,8 +3,8 @@
 import pytest
 
 from tests.support.simulation.cluster import gossip_seeds, start_cluster
-from zephyr.chaos.sim.admin import cluster_health, scrape
-from zephyr.chaos.sim.machines import MachineSimulation
+from zephyr.chaos.sim.world.admin import cluster_health, scrape
+from zephyr.chaos.sim.world.machines import MachineSimulation
 from zephyr.protocol.events import SilentEvictionRequested
 from zephyr.protocol.model import WriteRequest
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from zephyr.chaos.sim.gossip_world import GossipWorld
+from zephyr.chaos.sim.world.gossip_world import GossipWorld
 
 
 @pytest.mark.parametrize(("nodes", "ended"), [(3, 2), (5, 4), (10, 9), (10, 5)])

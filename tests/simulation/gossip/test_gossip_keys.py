@@ -2,7 +2,7 @@
 
 import pytest
 
-from zephyr.chaos.sim.gossip_world import GossipWorld
+from zephyr.chaos.sim.world.gossip_world import GossipWorld
 from zephyr.protocol.keyring import Keyring
 
 HOUR_MS = 3_600_000

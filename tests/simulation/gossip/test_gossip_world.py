@@ -4,8 +4,8 @@ import pytest
 
 from zephyr.chaos import scenarios
 from zephyr.chaos.report import percentile, tables, wilson
-from zephyr.chaos.sim.gossip_scenarios import SCENARIOS, Case, parse_case, run_case
-from zephyr.chaos.sim.gossip_world import LINKS_ALL_KEPT_MAX, LINKS_KEPT, GossipWorld
+from zephyr.chaos.sim.scenarios.gossip_scenarios import SCENARIOS, Case, parse_case, run_case
+from zephyr.chaos.sim.world.gossip_world import LINKS_ALL_KEPT_MAX, LINKS_KEPT, GossipWorld
 from zephyr.chaos.simulate import cases, replay_command
 
 

@@ -5,8 +5,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from zephyr.chaos.sim.gossip_scenarios import Case
-from zephyr.chaos.sim.growth_scenarios import SlowNodes, run_case
+from zephyr.chaos.sim.scenarios.gossip_scenarios import Case
+from zephyr.chaos.sim.scenarios.growth_scenarios import SlowNodes, run_case
 from zephyr.gossip.discovery import JOIN_ADDRESSES_MAX
 from zephyr.protocol.events import DatagramReceived, LoopLagged, OpenStream, PeerAnswered, PeerConnected, SendPeer
 from zephyr.protocol.model import WriteRequest

@@ -16,9 +16,9 @@ from zephyr.chaos.checks.data_checks import (
     check_versions,
 )
 from zephyr.chaos.checks.facts import Facts
-from zephyr.chaos.sim import bulk_client
-from zephyr.chaos.sim.bulk_client import BulkClient
-from zephyr.chaos.sim.faults import STOP_S
+from zephyr.chaos.sim.clients import bulk_client
+from zephyr.chaos.sim.clients.bulk_client import BulkClient
+from zephyr.chaos.sim.nemesis.faults import STOP_S
 from zephyr.config import SLOTS, Settings
 from zephyr.protocol.model import ReadRequest, WriteRequest
 from zephyr.replication import flush_versions, reads

@@ -5,7 +5,7 @@ import pytest
 from zephyr.chaos.checks.calls import Call
 from zephyr.chaos.checks.history import History, Run
 from zephyr.chaos.mixed.groups import GROUPS, LOOK, step_replies
-from zephyr.chaos.sim.group_scenarios import judge, new_run
+from zephyr.chaos.sim.scenarios.group_scenarios import judge, new_run
 
 FAULTS = (
     "kill", "pause", "partition", "clock", "a missed lease within the skew", "a call during a ring change", "flush",

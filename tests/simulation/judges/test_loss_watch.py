@@ -4,10 +4,10 @@ import pytest
 
 from tests.support.simulation.cluster import gossip_seeds, start_cluster
 from zephyr.chaos.checks.excuses import Excuse
-from zephyr.chaos.sim.loss_scenarios import LossCluster
 from zephyr.chaos.sim.loss_watch import LossWatch
 from zephyr.chaos.sim.loss_watch.copies import Copies
 from zephyr.chaos.sim.loss_watch.sync_state import SyncState, is_emptied
+from zephyr.chaos.sim.scenarios.loss_scenarios import LossCluster
 from zephyr.protocol.events import Stop
 from zephyr.protocol.loss_report import LossReport, slot_set
 from zephyr.protocol.model import WriteRequest

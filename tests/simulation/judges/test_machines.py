@@ -3,8 +3,8 @@
 import pytest
 
 from tests.support.simulation.cluster import node_ids, start_cluster
-from zephyr.chaos.sim.admin import cluster_health, debug_cluster
-from zephyr.chaos.sim.machines import MachineSimulation
+from zephyr.chaos.sim.world.admin import cluster_health, debug_cluster
+from zephyr.chaos.sim.world.machines import MachineSimulation
 from zephyr.protocol.model import WriteRequest
 
 IDS = node_ids(3)

@@ -10,9 +10,10 @@ from tests.support.simulation.mixed_runs import as_if_no_owner_held_the_old_key
 from tests.support.simulation.replication import owners_of
 from zephyr.chaos.checks.calls import Call
 from zephyr.chaos.checks.values import check_values
-from zephyr.chaos.sim import mixed_scenarios, tally
-from zephyr.chaos.sim.mixed_client import MixedClients
-from zephyr.chaos.sim.move_client import EVICTED_ONE_IN
+from zephyr.chaos.sim.clients import tally
+from zephyr.chaos.sim.clients.mixed_client import MixedClients
+from zephyr.chaos.sim.clients.move_client import EVICTED_ONE_IN
+from zephyr.chaos.sim.scenarios import mixed_scenarios
 from zephyr.protocol.model import UpdateRequest, WriteRequest
 from zephyr.redis import moves
 from zephyr.redis.moves import KeyMove

@@ -4,8 +4,8 @@ import random
 
 import pytest
 
-from zephyr.chaos.sim.network import Constant, Lognormal, Path, Scheduler, Uniform
-from zephyr.chaos.sim.sockets import (
+from zephyr.chaos.sim.world.network import Constant, Lognormal, Path, Scheduler, Uniform
+from zephyr.chaos.sim.world.sockets import (
     CONNECT_TIMEOUT_S,
     HELLO_TIMEOUT_S,
     KEEPALIVE_S,

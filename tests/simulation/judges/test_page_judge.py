@@ -3,12 +3,12 @@
 import pytest
 
 from tests.support.simulation.cluster import gossip_seeds, start_cluster
-from zephyr.chaos.sim import page_judge
-from zephyr.chaos.sim.admin import collected
-from zephyr.chaos.sim.machines import MachineSimulation
+from zephyr.chaos.sim.judges import page_judge
+from zephyr.chaos.sim.judges.page_judge import LASTED_S, TICK_S, PageJudge, screen_of
 from zephyr.chaos.sim.operations.search import play_one
 from zephyr.chaos.sim.operations.steps import parse_sequence
-from zephyr.chaos.sim.page_judge import LASTED_S, TICK_S, PageJudge, screen_of
+from zephyr.chaos.sim.world.admin import collected
+from zephyr.chaos.sim.world.machines import MachineSimulation
 from zephyr.diagnosis import findings
 from zephyr.diagnosis.catalogue import KINDS
 from zephyr.diagnosis.outlook import Outlook

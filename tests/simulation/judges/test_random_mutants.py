@@ -6,7 +6,7 @@ from math import inf
 import pytest
 
 from tests.support.simulation.mutants import loses_the_page, one_is_a_quorum
-from zephyr.chaos.sim.late_scenarios import LateCluster
+from zephyr.chaos.sim.scenarios.late_scenarios import LateCluster
 from zephyr.chaos.simulate import cases, play
 from zephyr.config import Settings
 from zephyr.pubsub.inbox import Inbox

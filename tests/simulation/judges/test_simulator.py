@@ -4,8 +4,8 @@ import pytest
 
 from tests.support.simulation.cluster import start_cluster
 from tests.support.simulation.membership import ask_slowly
-from zephyr.chaos.sim.cluster_scenarios import FAULTS_S, SETTINGS, RandomRun, log_digest
-from zephyr.chaos.sim.simulator import Simulation
+from zephyr.chaos.sim.scenarios.cluster_scenarios import FAULTS_S, SETTINGS, RandomRun, log_digest
+from zephyr.chaos.sim.world.simulator import Simulation
 from zephyr.membership.proposals import STEP_ASK_S
 from zephyr.node.shutdown import HAND_OVER_LOOK_S, LEAVE_LINGER_S
 from zephyr.protocol.events import LeaveRequested

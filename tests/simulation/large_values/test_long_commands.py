@@ -8,7 +8,7 @@ from tests.support.simulation.mixed_runs import assert_green
 from tests.support.simulation.replication import owners_of
 from tests.support.simulation.slow_slices import MORE, SLICE_WORK, SlicedHashClient
 from tests.support.simulation.updates import KEY
-from zephyr.chaos.sim.mixed_scenarios import MixedRun
+from zephyr.chaos.sim.scenarios.mixed_scenarios import MixedRun
 from zephyr.chaos.values import incompressible
 from zephyr.protocol.model import Failure, FlushRequest, ReadRequest, UpdateRequest, WriteRequest
 from zephyr.redis import replies

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.support.simulation.membership import rings, write_all
-from zephyr.chaos.sim.simulator import Simulation
+from zephyr.chaos.sim.world.simulator import Simulation
 from zephyr.protocol.model import ScanCursor, ScanPage, ScanRequest, WriteRequest
 from zephyr.replication.queries.scan_part import key_rank
 from zephyr.ring.slots import key_slot

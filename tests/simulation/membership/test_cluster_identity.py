@@ -15,7 +15,7 @@ from tests.support.simulation.membership import (
     rings,
     write_all,
 )
-from zephyr.chaos.sim.etcd_model import EtcdModel
+from zephyr.chaos.sim.world.etcd_model import EtcdModel
 from zephyr.protocol.model import ReadRequest, WriteRequest
 from zephyr.protocol.peer import Operation
 from zephyr.store.record import record_value

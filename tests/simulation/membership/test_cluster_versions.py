@@ -17,7 +17,7 @@ from tests.support.simulation.membership import (
     seeded_cluster,
     write_all,
 )
-from zephyr.chaos.sim.simulator import Simulation
+from zephyr.chaos.sim.world.simulator import Simulation
 from zephyr.protocol.events import TransactKey
 from zephyr.protocol.model import CLUSTER_VERSION_MAX, CLUSTER_VERSION_MIN
 

@@ -18,9 +18,9 @@ from tests.support.simulation.membership import (
     seeded_cluster,
     write_all,
 )
-from zephyr.chaos.sim.cluster_scenarios import SETTINGS
-from zephyr.chaos.sim.faults import STOP_S
-from zephyr.chaos.sim.simulator import Simulation
+from zephyr.chaos.sim.nemesis.faults import STOP_S
+from zephyr.chaos.sim.scenarios.cluster_scenarios import SETTINGS
+from zephyr.chaos.sim.world.simulator import Simulation
 from zephyr.etcd.lease import absent_max_s
 from zephyr.etcd.registration import encode_registration
 from zephyr.protocol.events import EvictionRequested, KeyChange, KeyValue, LeaveRequested, StreamFailed

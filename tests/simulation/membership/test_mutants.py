@@ -18,7 +18,7 @@ from tests.simulation.membership import (
 )
 from tests.simulation.replication import test_flushes
 from tests.support.simulation.membership import seeded_cluster
-from zephyr.chaos.sim.simulator import Simulation
+from zephyr.chaos.sim.world.simulator import Simulation
 from zephyr.etcd.lease import EtcdMembership
 from zephyr.membership import additions, admin_commands, reconciler
 from zephyr.membership.founding import RingFounder

@@ -24,8 +24,8 @@ from tests.support.simulation.membership import (
 )
 from tests.support.simulation.restarts import evict_silent
 from zephyr.api.commands import CUT_OFF_S
-from zephyr.chaos.sim.cluster_scenarios import SETTINGS
-from zephyr.chaos.sim.faults import STOP_S
+from zephyr.chaos.sim.nemesis.faults import STOP_S
+from zephyr.chaos.sim.scenarios.cluster_scenarios import SETTINGS
 from zephyr.protocol.model import Failure, ReadRequest, WriteRequest
 
 # --- etcd lost something ------------------------------------------------------------------------------

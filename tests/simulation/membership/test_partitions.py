@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from tests.support.simulation.cluster import LISTED, gossip_seeds, node_ids, start_cluster
-from zephyr.chaos.sim.machines import MachineSimulation
+from zephyr.chaos.sim.world.machines import MachineSimulation
 from zephyr.protocol.events import SilentEvictionRequested
 from zephyr.protocol.model import WriteRequest
 

@@ -17,9 +17,9 @@ from tests.support.simulation.membership import (
     values,
     write_all,
 )
-from zephyr.chaos.sim.cluster_scenarios import SETTINGS
-from zephyr.chaos.sim.faults import STOP_S
-from zephyr.chaos.sim.simulator import Simulation
+from zephyr.chaos.sim.nemesis.faults import STOP_S
+from zephyr.chaos.sim.scenarios.cluster_scenarios import SETTINGS
+from zephyr.chaos.sim.world.simulator import Simulation
 from zephyr.protocol.events import TimerFired
 from zephyr.protocol.model import FlushRequest, Outcome, ReadRequest, UpdateRequest, WriteRequest
 from zephyr.ring.slots import key_slot

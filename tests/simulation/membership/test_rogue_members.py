@@ -11,7 +11,7 @@ from math import inf, nan
 import pytest
 
 from tests.support.simulation.cluster import start_cluster
-from zephyr.chaos.sim.simulator import Simulation
+from zephyr.chaos.sim.world.simulator import Simulation
 from zephyr.errors import WireError
 from zephyr.gossip.codec import encode_message
 from zephyr.gossip.envelope import Envelope

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from tests.support.simulation.cluster import start_cluster
-from zephyr.chaos.sim.simulator import SimulatedNode, Simulation
+from zephyr.chaos.sim.world.simulator import SimulatedNode, Simulation
 
 IDS = ["n1", "n2", "n3", "n4", "n5"]
 OTHER = "elsewhere"

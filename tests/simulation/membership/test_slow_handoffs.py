@@ -7,7 +7,7 @@ from math import inf
 import pytest
 
 from tests.support.simulation.cluster import IDS, start_cluster
-from zephyr.chaos.sim.simulator import SAVE_PIECE_S
+from zephyr.chaos.sim.world.simulator import SAVE_PIECE_S
 from zephyr.chaos.values import incompressible
 from zephyr.config import STALL_MAX_S
 from zephyr.errors import EXIT_DATA_LOST

@@ -13,8 +13,8 @@ from tests.support.simulation.membership import (
     stale_reads,
     write_all,
 )
-from zephyr.chaos.sim.cluster_scenarios import SETTINGS
-from zephyr.chaos.sim.simulator import Simulation
+from zephyr.chaos.sim.scenarios.cluster_scenarios import SETTINGS
+from zephyr.chaos.sim.world.simulator import Simulation
 from zephyr.protocol.events import EvictionRequested
 from zephyr.protocol.model import ReadRequest, WriteRequest
 from zephyr.ring.slots import key_slot

@@ -9,8 +9,8 @@ from msgspec.structs import replace
 
 from zephyr.api.http.changes import GATHER_S
 from zephyr.chaos.checks.near_caches import check_watermarks
-from zephyr.chaos.sim.hidden_writes import EPISODES, JOURNAL, SLOW_S, hide_write
-from zephyr.chaos.sim.tracking_scenarios import TrackingRun
+from zephyr.chaos.sim.clients.hidden_writes import EPISODES, JOURNAL, SLOW_S, hide_write
+from zephyr.chaos.sim.scenarios.tracking_scenarios import TrackingRun
 from zephyr.protocol.model import NO_RING, TrackRequest, WriteRequest
 from zephyr.protocol.peer import Operation
 from zephyr.replication.repair.merkle import TreeWalk

@@ -9,8 +9,8 @@ import pytest
 from tests.support.simulation.directed import colour_of
 from tests.support.simulation.messages import messaging_cluster, publish, subscribe
 from zephyr.chaos.checks.messages import NOTICED_WITHIN_S, Subscription, check_messages
-from zephyr.chaos.sim import message_scenarios
-from zephyr.chaos.sim.message_scenarios import MessagesRun
+from zephyr.chaos.sim.scenarios import message_scenarios
+from zephyr.chaos.sim.scenarios.message_scenarios import MessagesRun
 from zephyr.protocol.model import Failure, PublishRequest, SubscriberCountRequest, SubscribeRequest
 from zephyr.protocol.pubsub import CHANNEL, PATTERN
 from zephyr.pubsub.deliveries import RECEIVER_WORK
@@ -221,5 +221,5 @@ def test_a_mutant_is_red(monkeypatch, mutant, check, play):
 
 @pytest.mark.nightly
 def test_a_random_run_in_which_all_scripts_are_slow_is_green(monkeypatch):
-    monkeypatch.setattr("zephyr.chaos.sim.message_scenarios.SLOW_SHARE", 1.0)
+    monkeypatch.setattr("zephyr.chaos.sim.scenarios.message_scenarios.SLOW_SHARE", 1.0)
     assert not MessagesRun(30).run().red

@@ -8,9 +8,9 @@ import pytest
 
 from tests.support.simulation.directed import colour_of
 from zephyr.chaos.checks.near_caches import TOLD_WITHIN_S, check_near_caches
-from zephyr.chaos.sim.hidden_writes import hide_write
-from zephyr.chaos.sim.near_cache_client import NearCache
-from zephyr.chaos.sim.tracking_scenarios import FULL_TABLE_BYTES, MAX_AGE_S, TrackingRun
+from zephyr.chaos.sim.clients.hidden_writes import hide_write
+from zephyr.chaos.sim.clients.near_cache_client import NearCache
+from zephyr.chaos.sim.scenarios.tracking_scenarios import FULL_TABLE_BYTES, MAX_AGE_S, TrackingRun
 from zephyr.protocol.model import ReadRequest, WriteRequest
 from zephyr.replication.repair.merkle import TreeWalk
 from zephyr.tracking.feeds import Feeds

@@ -4,8 +4,8 @@ import pytest
 
 from zephyr.chaos.checks.checkers import check
 from zephyr.chaos.checks.history import read_history, write_history
-from zephyr.chaos.sim.claims_scenarios import NODES, ClaimsRun
-from zephyr.chaos.sim.cluster_scenarios import log_digest
+from zephyr.chaos.sim.scenarios.claims_scenarios import NODES, ClaimsRun
+from zephyr.chaos.sim.scenarios.cluster_scenarios import log_digest
 
 
 @pytest.mark.nightly

@@ -15,8 +15,8 @@ from tests.support.simulation.membership import (
     stale_reads,
     write_all,
 )
-from zephyr.chaos.sim.network import Constant, Path
-from zephyr.chaos.sim.simulator import Simulation
+from zephyr.chaos.sim.world.network import Constant, Path
+from zephyr.chaos.sim.world.simulator import Simulation
 from zephyr.protocol.model import Failure, FlushRequest, Outcome, ReadRequest, WriteRequest
 from zephyr.ring.slots import key_slot
 

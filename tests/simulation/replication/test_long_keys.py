@@ -8,10 +8,10 @@ from tests.support.simulation.mixed_runs import assert_green
 from tests.support.simulation.restarts import start_and_sync, stop_all
 from zephyr.api.http.scan import cursor_text, parse_cursor
 from zephyr.api.scan import BEGINNING
-from zephyr.chaos.sim.mixed_scenarios import MixedRun
-from zephyr.chaos.sim.simulator import Simulation
-from zephyr.chaos.sim.tracking_scenarios import TrackingRun
-from zephyr.chaos.sim.transfer_scenarios import TransferRun
+from zephyr.chaos.sim.scenarios.mixed_scenarios import MixedRun
+from zephyr.chaos.sim.scenarios.tracking_scenarios import TrackingRun
+from zephyr.chaos.sim.scenarios.transfer_scenarios import TransferRun
+from zephyr.chaos.sim.world.simulator import Simulation
 from zephyr.config import KEY_BYTES_MAX
 from zephyr.protocol.limits import frame_bytes_max
 from zephyr.protocol.model import (

@@ -5,9 +5,9 @@ import pytest
 from tests.support.simulation.mixed_runs import as_if_no_owner_held_the_old_key, assert_green
 from zephyr.chaos.checks.calls import Call
 from zephyr.chaos.mixed import workload
-from zephyr.chaos.sim import mixed_scenarios
-from zephyr.chaos.sim.cluster_scenarios import log_digest
-from zephyr.chaos.sim.mixed_scenarios import MixedRun
+from zephyr.chaos.sim.scenarios import mixed_scenarios
+from zephyr.chaos.sim.scenarios.cluster_scenarios import log_digest
+from zephyr.chaos.sim.scenarios.mixed_scenarios import MixedRun
 from zephyr.redis.moves import KeyMove
 from zephyr.replication.paxos.states import Accepting
 from zephyr.store.large.head import is_head

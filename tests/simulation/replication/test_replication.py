@@ -8,8 +8,8 @@ import pytest
 from tests.support.replication.peers import mark_unfit
 from tests.support.simulation.cluster import IDS
 from tests.support.simulation.replication import hint_count, owners_of, stored_value, synced_cluster
-from zephyr.chaos.sim.cluster_scenarios import SETTINGS
-from zephyr.chaos.sim.simulator import Simulation
+from zephyr.chaos.sim.scenarios.cluster_scenarios import SETTINGS
+from zephyr.chaos.sim.world.simulator import Simulation
 from zephyr.protocol.model import (
     Condition,
     ExplainRequest,

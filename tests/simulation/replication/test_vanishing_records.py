@@ -2,8 +2,8 @@
 
 import pytest
 
-from zephyr.chaos.sim import transfer_scenarios
-from zephyr.chaos.sim.transfer_scenarios import TransferRun
+from zephyr.chaos.sim.scenarios import transfer_scenarios
+from zephyr.chaos.sim.scenarios.transfer_scenarios import TransferRun
 from zephyr.replication.repair.transfer import Transfer
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.simulation.cluster import IDS, gossip_seeds
 from tests.support.simulation.membership import ask_slowly, empty_cluster, logged, ring_of_all, values, write_all
-from zephyr.chaos.sim.simulator import Simulation
+from zephyr.chaos.sim.world.simulator import Simulation
 from zephyr.protocol.events import EvictionRequested, Started, StateFound, StateRoomChanged, StateSaved, StopRequested
 from zephyr.protocol.model import Failure, WriteRequest
 from zephyr.ring.absence import UNRECORDED

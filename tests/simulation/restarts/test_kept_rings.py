@@ -12,8 +12,8 @@ from tests.support.simulation.restarts import (
     stop_and_save,
     write,
 )
-from zephyr.chaos.sim.admin import cluster_health
-from zephyr.chaos.sim.machines import MachineSimulation
+from zephyr.chaos.sim.world.admin import cluster_health
+from zephyr.chaos.sim.world.machines import MachineSimulation
 from zephyr.protocol.events import EvictionRequested, SilentEvictionRequested
 from zephyr.protocol.model import WriteRequest
 

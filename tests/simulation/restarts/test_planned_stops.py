@@ -19,7 +19,7 @@ from tests.support.simulation.restarts import (
     write,
     write_without,
 )
-from zephyr.chaos.sim.admin import debug_cluster
+from zephyr.chaos.sim.world.admin import debug_cluster
 from zephyr.node import shutdown, stop_times
 from zephyr.protocol.events import Departure, DrainRequested, EvictionRequested, StopRequested
 from zephyr.protocol.model import Failure, FlushRequest, ReadRequest, ScanCursor, ScanRequest
@@ -493,7 +493,7 @@ def test_a_node_does_not_wait_for_a_ring_change_in_the_time_that_it_needs_to_sav
 
 @pytest.mark.nightly
 def test_a_node_is_not_ready_while_a_slow_disk_keeps_it_from_serving(monkeypatch):
-    monkeypatch.setattr("zephyr.chaos.sim.simulator.SPEND_S", 20.0)
+    monkeypatch.setattr("zephyr.chaos.sim.world.simulator.SPEND_S", 20.0)
     cluster = stopping_cluster()
     write(cluster, KEY, b"new")
     stop_all(cluster)
@@ -515,7 +515,7 @@ def switch_etcd_off(cluster, *, is_barred):
 @pytest.mark.nightly
 @pytest.mark.parametrize("bar", [drain_n4, switch_etcd_off])
 def test_a_node_that_can_get_no_place_is_ready_with_its_file_on_the_disk(monkeypatch, bar):
-    monkeypatch.setattr("zephyr.chaos.sim.simulator.SPEND_S", 6.0)
+    monkeypatch.setattr("zephyr.chaos.sim.world.simulator.SPEND_S", 6.0)
     cluster = stopping_cluster(4, restart_grace=1.0)
     stop_and_save(cluster, "n4")
     cluster.until(lambda: "n4" not in cluster.node("n1").record.ids and cluster.node("n1").record.step == "settled")

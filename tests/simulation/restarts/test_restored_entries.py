@@ -24,10 +24,11 @@ from tests.support.simulation.restarts import (
     write,
     write_without,
 )
-from zephyr.chaos.sim import ledger, simulator
-from zephyr.chaos.sim.cluster_scenarios import log_digest
-from zephyr.chaos.sim.restart_scenarios import RestartsRun
-from zephyr.chaos.sim.simulator import Simulation
+from zephyr.chaos.sim.judges import ledger
+from zephyr.chaos.sim.scenarios.cluster_scenarios import log_digest
+from zephyr.chaos.sim.scenarios.restart_scenarios import RestartsRun
+from zephyr.chaos.sim.world import simulator
+from zephyr.chaos.sim.world.simulator import Simulation
 from zephyr.chaos.values import incompressible
 from zephyr.config import SLOTS
 from zephyr.node.repair import BackgroundRepair

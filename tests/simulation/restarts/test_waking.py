@@ -7,8 +7,8 @@ import pytest
 from tests.support.simulation.cluster import gossip_seeds
 from tests.support.simulation.forgetting import reported
 from tests.support.simulation.restarts import saving_cluster, stop_and_save, write
-from zephyr.chaos.sim.admin import cluster_health
-from zephyr.chaos.sim.machines import MachineSimulation
+from zephyr.chaos.sim.world.admin import cluster_health
+from zephyr.chaos.sim.world.machines import MachineSimulation
 from zephyr.node.view import NodeView
 from zephyr.protocol.events import EvictionRequested
 from zephyr.protocol.model import ReadRequest, WriteRequest

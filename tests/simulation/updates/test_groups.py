@@ -4,7 +4,7 @@ import pytest
 from msgspec.msgpack import encode
 
 from tests.support.simulation.cluster import start_cluster
-from zephyr.chaos.sim.simulator import Simulation
+from zephyr.chaos.sim.world.simulator import Simulation
 from zephyr.protocol.keys import in_database
 from zephyr.protocol.model import (
     Failure,

@@ -8,7 +8,7 @@ import pytest
 from tests.support.simulation.large_hash import block, hset
 from tests.support.simulation.slow_slices import MORE, SlicedHashClient
 from tests.support.simulation.updates import KEY
-from zephyr.chaos.sim.late_scenarios import ABANDONED, BEFORE, LATER, LateCluster, LateRun
+from zephyr.chaos.sim.scenarios.late_scenarios import ABANDONED, BEFORE, LATER, LateCluster, LateRun
 from zephyr.protocol.model import Failure, FlushRequest, WriteRequest
 from zephyr.replication.paxos import late_writes, promises
 from zephyr.ring.slots import key_slot

@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.replication.peers import silent_peers
 from tests.support.simulation.updates import KEY, KeyClient, block
-from zephyr.chaos.sim.network import Constant, Path
+from zephyr.chaos.sim.world.network import Constant, Path
 from zephyr.chaos.values import incompressible
 from zephyr.protocol.model import WriteRequest
 

@@ -3,8 +3,8 @@
 import pytest
 
 from tests.support.simulation.updates import KEY, KeyClient, increment, keys_of
-from zephyr.chaos.sim.network import Path, Uniform
-from zephyr.chaos.sim.takeover_scenarios import CASES, TakeoverRun
+from zephyr.chaos.sim.scenarios.takeover_scenarios import CASES, TakeoverRun
+from zephyr.chaos.sim.world.network import Path, Uniform
 from zephyr.protocol.model import Failure, ReadRequest, UpdateRequest, WriteRequest
 from zephyr.replication.jobs import OTHER_RING_PAUSE_S
 from zephyr.replication.paxos import bypass

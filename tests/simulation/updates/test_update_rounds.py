@@ -8,10 +8,10 @@ from tests.support.simulation.cluster import IDS
 from tests.support.simulation.directed import hold_calls
 from tests.support.simulation.replication import owners_of, stored_value
 from tests.support.simulation.updates import KEY, KeyClient, increment, passed_over
-from zephyr.chaos.sim.faults import SETTINGS
-from zephyr.chaos.sim.network import Path, Uniform
-from zephyr.chaos.sim.simulator import Simulation
-from zephyr.chaos.sim.update_client import UpdateClient, _Increment
+from zephyr.chaos.sim.clients.update_client import UpdateClient, _Increment
+from zephyr.chaos.sim.nemesis.faults import SETTINGS
+from zephyr.chaos.sim.world.network import Path, Uniform
+from zephyr.chaos.sim.world.simulator import Simulation
 from zephyr.protocol.events import LoopWorked
 from zephyr.protocol.model import UNANSWERED, Condition, Failure, Outcome, ReadRequest, UpdateRequest, WriteRequest
 from zephyr.protocol.peer import Operation, Status

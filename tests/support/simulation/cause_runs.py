@@ -15,11 +15,11 @@ from dataclasses import dataclass, replace
 from math import inf
 
 from zephyr.chaos.checks.history import Run
-from zephyr.chaos.sim.faults import SETTINGS
-from zephyr.chaos.sim.network import EPOCH_UNIX_MS
-from zephyr.chaos.sim.planned_changes import PlannedChanges
-from zephyr.chaos.sim.random_faults import RandomFaults
-from zephyr.chaos.sim.recorded import SETTLE_S, RecordedSimulation
+from zephyr.chaos.sim.judges.recorded import SETTLE_S, RecordedSimulation
+from zephyr.chaos.sim.nemesis.faults import SETTINGS
+from zephyr.chaos.sim.nemesis.planned_changes import PlannedChanges
+from zephyr.chaos.sim.nemesis.random_faults import RandomFaults
+from zephyr.chaos.sim.world.network import EPOCH_UNIX_MS
 from zephyr.chaos.values import incompressible
 from zephyr.protocol.model import (
     Condition,

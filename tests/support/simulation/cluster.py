@@ -3,8 +3,8 @@
 from dataclasses import replace
 from typing import Any
 
-from zephyr.chaos.sim.faults import SETTINGS
-from zephyr.chaos.sim.simulator import Simulation
+from zephyr.chaos.sim.nemesis.faults import SETTINGS
+from zephyr.chaos.sim.world.simulator import Simulation
 from zephyr.protocol.model import CLUSTER_VERSION_MAX
 
 ETCD_TICK_S = 0.5

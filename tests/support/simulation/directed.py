@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.simulation.cluster import node_ids, start_cluster
 from zephyr.chaos.checks.history import Run
-from zephyr.chaos.sim.recorded import RecordedSimulation
+from zephyr.chaos.sim.judges.recorded import RecordedSimulation
 from zephyr.protocol.events import TransactKey
 
 

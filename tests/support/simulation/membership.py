@@ -3,7 +3,7 @@
 import pytest
 
 from tests.support.simulation.cluster import gossip_seeds, node_ids, start_cluster
-from zephyr.chaos.sim.simulator import Simulation
+from zephyr.chaos.sim.world.simulator import Simulation
 from zephyr.protocol.model import MemberView, Outcome, ReadRequest, WriteRequest
 from zephyr.store.record import record_value
 

@@ -1,7 +1,7 @@
 """For tests of publish/subscribe: a subscriber, publishers, and a tap on their calls."""
 
 from tests.support.simulation.cluster import start_cluster
-from zephyr.chaos.sim.simulator import Simulation
+from zephyr.chaos.sim.world.simulator import Simulation
 from zephyr.protocol.events import DropSubscribers
 from zephyr.protocol.model import PublishRequest, SubscribeRequest
 from zephyr.protocol.peer import Operation

@@ -1,7 +1,7 @@
 """For tests of reads and writes: the owners of a key, and what they hold."""
 
 from tests.support.simulation.cluster import gossip_seeds, start_cluster
-from zephyr.chaos.sim.simulator import Simulation
+from zephyr.chaos.sim.world.simulator import Simulation
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import record_value
 

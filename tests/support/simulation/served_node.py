@@ -13,7 +13,7 @@ from functools import partial
 from tests.support.api.http_server import PATIENT, an_api
 from zephyr.api import client_socket
 from zephyr.api.resp.server import RedisApi
-from zephyr.chaos.sim.simulator import Simulation
+from zephyr.chaos.sim.world.simulator import Simulation
 from zephyr.config import parse_address
 from zephyr.node.view import NodeView
 from zephyr.protocol.events import CompleteQuery, CompleteRequest, SendPeer

@@ -13,10 +13,10 @@ from typing import Any
 
 from zephyr.api.admin.debug import views_page
 from zephyr.chaos.drivers import REQUEST_MAX_S, Driver, DriverError, Fault
-from zephyr.chaos.sim.admin import read_cluster_health
-from zephyr.chaos.sim.machines import MachineSimulation
-from zephyr.chaos.sim.network import EPOCH_UNIX_MS
-from zephyr.chaos.sim.simulator import SimulatedNode, Simulation
+from zephyr.chaos.sim.world.admin import read_cluster_health
+from zephyr.chaos.sim.world.machines import MachineSimulation
+from zephyr.chaos.sim.world.network import EPOCH_UNIX_MS
+from zephyr.chaos.sim.world.simulator import SimulatedNode, Simulation
 from zephyr.config import Settings
 from zephyr.local.increments import Reply
 from zephyr.node.view import NodeView

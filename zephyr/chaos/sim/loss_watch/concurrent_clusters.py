@@ -12,7 +12,7 @@ no ring since it was wiped.
 from collections.abc import Mapping
 
 from zephyr.chaos.checks.excuses import Fact
-from zephyr.chaos.sim.simulator import Simulation
+from zephyr.chaos.sim.world.simulator import Simulation
 from zephyr.membership.kept_ring import unpack
 from zephyr.protocol.model import NodeId
 from zephyr.ring.record import RingRecord

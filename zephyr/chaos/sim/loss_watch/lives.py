@@ -21,7 +21,7 @@ from typing import Final
 from zephyr.chaos.checks.excuses import has_timed_out
 from zephyr.chaos.sim.loss_watch.copies import LOST, NO_CAUSE, OUTDATED, Cause
 from zephyr.chaos.sim.loss_watch.sync_state import SyncState, is_loading
-from zephyr.chaos.sim.simulator import SimulatedNode, Simulation
+from zephyr.chaos.sim.world.simulator import SimulatedNode, Simulation
 from zephyr.protocol.model import NodeId
 from zephyr.ring.record import RingRecord
 

@@ -7,7 +7,7 @@ no owner was lost or removed, or had to give up data.
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from zephyr.chaos.sim.simulator import Simulation
+from zephyr.chaos.sim.world.simulator import Simulation
 from zephyr.protocol.loss_report import LossReport, slot_set
 from zephyr.protocol.model import NodeId
 from zephyr.ring.ring import Ring

@@ -15,7 +15,7 @@ from zephyr.chaos.sim.loss_watch.copies import LOST, NO_CAUSE, Cause, Copies
 from zephyr.chaos.sim.loss_watch.lives import NO_OWNER_STAYED, STOP_MISSED, Life
 from zephyr.chaos.sim.loss_watch.reports import Reports
 from zephyr.chaos.sim.loss_watch.sync_state import SyncState, is_loading
-from zephyr.chaos.sim.simulator import Simulation
+from zephyr.chaos.sim.world.simulator import Simulation
 from zephyr.membership.removals import leaving_ids
 from zephyr.node import Node
 from zephyr.protocol.model import NodeId

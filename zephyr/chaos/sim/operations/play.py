@@ -5,7 +5,7 @@ settles, and they are read and written again. Then a partition is healed, etcd a
 are read once more.
 
 A sequence must keep the rules for keys, those of the modules `sides` and `rules`, and then those of
-`zephyr.chaos.sim.page_judge`.
+`zephyr.chaos.sim.judges.page_judge`.
 """
 
 from collections.abc import Iterator
@@ -14,6 +14,7 @@ from itertools import combinations
 from math import inf
 from typing import Final
 
+from zephyr.chaos.sim.judges.page_judge import PageJudge
 from zephyr.chaos.sim.loss_watch import LossWatch
 from zephyr.chaos.sim.operations.calm import has_unnoticed_repair, has_unnoticed_silence, is_calm, is_whole, progress_of
 from zephyr.chaos.sim.operations.keys import Keys, ViolationError
@@ -34,7 +35,6 @@ from zephyr.chaos.sim.operations.steps import (
 )
 from zephyr.chaos.sim.operations.symmetry import Symmetry
 from zephyr.chaos.sim.operations.world import World
-from zephyr.chaos.sim.page_judge import PageJudge
 from zephyr.protocol.events import DrainRequested, SilentEvictionRequested, StopRequested
 from zephyr.protocol.model import NodeId
 from zephyr.ring.record import RingRecord

@@ -21,10 +21,10 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from zephyr.chaos.checks.excuses import Excuse
-from zephyr.chaos.sim.forks import in_copy
 from zephyr.chaos.sim.operations.keys import ROUNDS_MAX, ViolationError
 from zephyr.chaos.sim.operations.play import Play, RefusedError
 from zephyr.chaos.sim.operations.steps import CLUSTERS, PHASES, SETTLED, STOPPING, Cluster, Sequence, Step
+from zephyr.chaos.sim.world.forks import in_copy
 
 STEPS_MAX: Final = ROUNDS_MAX - 1
 MOMENTS: Final = tuple(moment for moment in (SETTLED, *PHASES) if moment != STOPPING)

@@ -16,9 +16,9 @@ from functools import partial
 from itertools import product
 from typing import Final, TypeAlias
 
-from zephyr.chaos.sim.forks import in_copy
 from zephyr.chaos.sim.operations.keys import LOOK_S, WHOLE_TIMEOUT_S, ViolationError
 from zephyr.chaos.sim.operations.world import World, ring_of
+from zephyr.chaos.sim.world.forks import in_copy
 from zephyr.protocol.model import NodeId, ReadRequest, Request, WriteRequest
 from zephyr.ring.record import RingRecord
 from zephyr.ring.slots import key_slot

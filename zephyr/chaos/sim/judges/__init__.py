@@ -1,0 +1,1 @@
+"""What observes a run: the recorded history, and the checks of durability, of `/debug` and of the alerts."""

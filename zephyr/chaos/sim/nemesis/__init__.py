@@ -1,0 +1,1 @@
+"""The faults and the planned changes that a scenario applies to a cluster."""
