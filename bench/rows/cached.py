@@ -19,7 +19,7 @@ BEFORE_LOSSLESS = "284a5ee9"
 """Release 0.6.0, which compared a result with its stored form only by `==`."""
 STORE_MODELS = """
 import time, pydantic
-from zephyr.client._typed import TypedJson
+from zephyr.client._typed.serializer import TypedJson
 
 class Product(pydantic.BaseModel):
     id: int

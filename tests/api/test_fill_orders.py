@@ -17,9 +17,9 @@ import pytest
 from tests.support.api.http_server import serving
 from tests.support.clients.lone_client import released_client
 from tests.support.waiting import NEVER_S
-from zephyr.client._fills import Fill
-from zephyr.client._outage import Requests
-from zephyr.client._policy import GRACE_S
+from zephyr.client._memoize.fills import Fill
+from zephyr.client._memoize.policy import GRACE_S
+from zephyr.client._routing.circuit_breaker import Requests
 from zephyr.client.failover import Background
 from zephyr.client.messages import MARKER_TYPE
 
@@ -237,7 +237,7 @@ def permits(monkeypatch):
         outcomes.append((yield from wins_permit(*arguments)))
         return outcomes[-1]
 
-    monkeypatch.setattr("zephyr.client._fills.FILLERS_AWAITED_MAX", -1)
+    monkeypatch.setattr("zephyr.client._memoize.fills.FILLERS_AWAITED_MAX", -1)
     monkeypatch.setattr(Fill, "_wins_permit", recorded)
     return outcomes
 
@@ -263,6 +263,6 @@ async def test_a_mutant_leaves_a_stale_value(mutant, is_aged, monkeypatch):
     if mutant == "no condition":
         monkeypatch.setattr(Requests, "put", unconditional)
     else:
-        monkeypatch.setattr("zephyr.client._fills._token", lambda _: b"token")
+        monkeypatch.setattr("zephyr.client._memoize.fills._token", lambda _: b"token")
     async with contextlib.aclosing(plays("delete", is_aged=is_aged)) as orders:
         assert await anext((True async for order in orders if is_stale(*order)), False)

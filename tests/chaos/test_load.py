@@ -232,7 +232,7 @@ async def test_a_connection_that_ends_or_a_time_out_leaves_the_outcome_open_and_
 ):
     monkeypatch.setattr(driver, "REQUEST_MAX_S", 0.05 if is_late else WAIT_MAX_S)
     # A slow connect would be a known outcome: nothing was sent.
-    monkeypatch.setattr("zephyr.client._loop_driver.CONNECT_SHARE", WAIT_MAX_S / 0.05)
+    monkeypatch.setattr("zephyr.client._io.loop_driver.CONNECT_SHARE", WAIT_MAX_S / 0.05)
     load, one, two = await start(2, keys=1, put_share=kind == "put", delete_share=kind == "delete")
     one.status = two.status = 0
     one.go_on = two.go_on = asyncio.Event() if is_late else one.go_on

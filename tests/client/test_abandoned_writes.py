@@ -50,7 +50,7 @@ def test_a_write_that_goes_on_at_another_node_resets_its_first_connection(silent
 
 
 def test_a_write_that_is_interrupted_resets_its_connection(silent, monkeypatch):
-    monkeypatch.setattr("zephyr.client._http.Connection.read_head", lambda *_: sys.exit())
+    monkeypatch.setattr("zephyr.client._io.http.Connection.read_head", lambda *_: sys.exit())
     with Client(url_of(silent)) as client, pytest.raises(SystemExit):
         client.delete("k")
     assert is_reset(silent.accept()[0])

@@ -26,8 +26,8 @@ from zephyr.client import (
     UnavailableError,
     UnreachableError,
 )
-from zephyr.client._lookups import Lookups
-from zephyr.client._pool import Pool
+from zephyr.client._io.lookups import Lookups
+from zephyr.client._io.pool import Pool
 from zephyr.client.failover import (
     JITTER,
     PROBE,
@@ -62,8 +62,8 @@ INCONCLUSIVE = pytest.mark.parametrize(("status", "is_node"), [(None, True), (50
 @pytest.fixture(autouse=True)
 def only_failover(monkeypatch):
     """The scripts have no answer for a refresh, or for a hedge on a busy machine. `test_client_routing` covers both."""
-    monkeypatch.setattr("zephyr.client._hedging.Latency.silence_s", lambda *_: NEVER_S)
-    monkeypatch.setattr("zephyr.client._routing.READS_PER_REFRESH", float("inf"))
+    monkeypatch.setattr("zephyr.client._routing.hedging.Latency.silence_s", lambda *_: NEVER_S)
+    monkeypatch.setattr("zephyr.client._routing.router.READS_PER_REFRESH", float("inf"))
 
 
 @pytest.fixture
@@ -226,11 +226,11 @@ def test_a_connection_that_the_node_has_closed_is_not_reused(serve):
 
 def test_a_pool_hands_out_no_connection_of_another_process(monkeypatch):
     pool, connection = Pool(), Mock(has_ended=lambda: False)
-    monkeypatch.setattr("zephyr.client._pool.monotonic_s", lambda: 0.0)
+    monkeypatch.setattr("zephyr.client._io.pool.monotonic_s", lambda: 0.0)
     pool.give("node", connection)
     assert pool.take("node") is connection
     pool.give("node", connection)
-    monkeypatch.setattr("zephyr.client._pool.os", Mock(getpid=lambda: -1))
+    monkeypatch.setattr("zephyr.client._io.pool.os", Mock(getpid=lambda: -1))
     assert pool.take("node") is None
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.clients.model_cluster import HUNG, ModelCluster, slot_map
 from zephyr.client import OutcomeUnknownError, Response
-from zephyr.client._topology import slot_of
+from zephyr.client._routing.topology import slot_of
 from zephyr.client.failover import PROBE_EVERY_S, REFRESH_S
 from zephyr.client.operations import TIMEOUT_S
 from zephyr.ring.slots import key_slot

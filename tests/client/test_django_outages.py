@@ -8,8 +8,8 @@ import redis
 
 from tests.support.clients.model_cluster import HUNG, ModelCluster
 from zephyr.client import Client, ClientError, OutcomeUnknownError, Stats, UnavailableError
-from zephyr.client._health_probe import BRIEF_S
-from zephyr.client._outage import Outages
+from zephyr.client._routing.circuit_breaker import Outages
+from zephyr.client._routing.health_probe import BRIEF_S
 from zephyr.client.django import ZephyrCache
 from zephyr.client.operations import TIMEOUT_S
 

@@ -24,7 +24,7 @@ BOTH = pytest.mark.parametrize("kind", CLIENTS)
 
 @pytest.fixture(autouse=True)
 async def no_leaks(monkeypatch):
-    monkeypatch.setattr("zephyr.client._hedging.Latency.silence_s", lambda *_: 0.01)
+    monkeypatch.setattr("zephyr.client._routing.hedging.Latency.silence_s", lambda *_: 0.01)
     before = set(threading.enumerate())
     yield
     await until(lambda: all(thread.name.startswith("asyncio") for thread in set(threading.enumerate()) - before))
@@ -77,7 +77,7 @@ async def test_a_cancelled_read_stays_cancelled_and_ends_both_attempts(has_won, 
         async with connect(AsyncClient, one, other) as cache:
             read = asyncio.ensure_future(cache.get("k"))
             if has_won:
-                monkeypatch.setattr("zephyr.client._routing._is_value_or_miss", lambda *_: read.cancel())
+                monkeypatch.setattr("zephyr.client._routing.router._is_value_or_miss", lambda *_: read.cancel())
             else:
                 await until(lambda: other.open)
                 read.cancel()
@@ -88,7 +88,7 @@ async def test_a_cancelled_read_stays_cancelled_and_ends_both_attempts(has_won, 
 
 @pytest.mark.parametrize("limit", [2, 10, 20])
 async def test_reads_that_would_fill_a_given_session_leave_room_for_their_hedges(limit, monkeypatch):
-    monkeypatch.setattr("zephyr.client._hedging.SAVED_HEDGES_MAX", 100)
+    monkeypatch.setattr("zephyr.client._routing.hedging.SAVED_HEDGES_MAX", 100)
     with HangingNode(b"hung", None, "head") as hung, HangingNode(b"well") as well:
         resolver = aiohttp.ThreadedResolver()  # The default one leaves a thread of pycares behind.
         session = aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=limit, resolver=resolver))
@@ -106,8 +106,8 @@ async def test_a_given_session_with_one_connection_still_works():
 @contextlib.asynccontextmanager
 async def stuck_writes(kind, count, monkeypatch, **options):
     """Yield a client with writes that wait at its first node. In the end they get that node's response."""
-    monkeypatch.setattr("zephyr.client._write_watch.PROBE_WAIT_S", 0.01)
-    monkeypatch.setattr("zephyr.client._write_watch.ABANDON_AFTER_S", 0.01)
+    monkeypatch.setattr("zephyr.client._routing.write_watch.PROBE_WAIT_S", 0.01)
+    monkeypatch.setattr("zephyr.client._routing.write_watch.ABANDON_AFTER_S", 0.01)
     thaw, arrived = threading.Event(), []
     with HangingNode(b"0") as hung, HangingNode(b"1") as well:
         hung.before_response = lambda target: arrived.append(target) or thaw.wait(NEVER_S)
@@ -131,7 +131,7 @@ async def test_a_new_write_avoids_the_node_at_which_another_waits(kind, monkeypa
 
 
 async def test_writes_at_a_silent_node_hold_no_turns_and_the_limit_holds_again_afterwards(monkeypatch):
-    monkeypatch.setattr("zephyr.client._loop_driver.IN_FLIGHT_MAX", 3)
+    monkeypatch.setattr("zephyr.client._io.loop_driver.IN_FLIGHT_MAX", 3)
     async with stuck_writes(AsyncClient, 3, monkeypatch) as cache:
         assert await asyncio.wait_for(cache.incr("n"), WAIT_MAX_S) == 1
     assert cache._drivers.current()._turns._value == 3
@@ -146,7 +146,7 @@ async def test_one_spare_connection_is_enough_to_leave_the_node_of_waiting_write
 
 
 def test_a_pooled_connection_does_not_keep_its_client_alive(monkeypatch):
-    monkeypatch.setattr("zephyr.client._hedging.Latency.silence_s", lambda *_: NEVER_S)
+    monkeypatch.setattr("zephyr.client._routing.hedging.Latency.silence_s", lambda *_: NEVER_S)
     with HangingNode(b"a") as one, HangingNode(b"b") as other:
         cache = connect(Client, one, other)
         assert cache.get("k") == b"a"
@@ -156,12 +156,12 @@ def test_a_pooled_connection_does_not_keep_its_client_alive(monkeypatch):
 
 @BOTH
 async def test_the_idle_connections_are_bounded_over_all_nodes(kind, monkeypatch):
-    monkeypatch.setattr("zephyr.client._hedging.Latency.silence_s", lambda *_: NEVER_S)
-    monkeypatch.setattr("zephyr.client._pool.IDLE_CONNECTIONS_MAX", 2)
-    monkeypatch.setattr("zephyr.client._connector.IDLE_CONNECTIONS_MAX", 2)
-    monkeypatch.setattr("zephyr.client._routing.COLD_READS", 0)
+    monkeypatch.setattr("zephyr.client._routing.hedging.Latency.silence_s", lambda *_: NEVER_S)
+    monkeypatch.setattr("zephyr.client._io.pool.IDLE_CONNECTIONS_MAX", 2)
+    monkeypatch.setattr("zephyr.client._io.connector.IDLE_CONNECTIONS_MAX", 2)
+    monkeypatch.setattr("zephyr.client._routing.router.COLD_READS", 0)
     owner_of = lambda router, key: sorted(router.table.view().addresses, key=lambda node: node.url)[int(key)]  # noqa: E731
-    monkeypatch.setattr("zephyr.client._routing.Router._owner_of", owner_of)
+    monkeypatch.setattr("zephyr.client._routing.router.Router._owner_of", owner_of)
     with contextlib.ExitStack() as stack:
         nodes = [stack.enter_context(HangingNode(b"%d" % number)) for number in range(4)]
         async with connect(kind, *nodes, shuffle=True) as cache:

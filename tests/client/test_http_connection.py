@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from zephyr.client._http import HEAD_BYTES_MAX, JOINED_BYTES_MAX, LINE_BYTES_MAX, Connection, ProtocolError
+from zephyr.client._io.http import HEAD_BYTES_MAX, JOINED_BYTES_MAX, LINE_BYTES_MAX, Connection, ProtocolError
 
 OK = b"HTTP/1.1 200 OK\r\n"
 CHUNKED = OK + b"Transfer-Encoding: chunked\r\n\r\n"

@@ -33,7 +33,7 @@ from typing_extensions import TypedDict
 
 import zephyr.client
 from tests.support.clients.lone_client import released_client
-from zephyr.client._lossless import BULK_MIN, is_same
+from zephyr.client._typed.lossless import BULK_MIN, is_same
 
 DAY, NOON, ID = date(2026, 5, 1), datetime(2026, 5, 1, 12, tzinfo=UTC), uuid.UUID(int=171)
 Item = TypeVar("Item")

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.support.clients.model_fills import StoringCluster
-from zephyr.client._outage import PROBE_PAUSE_S
+from zephyr.client._routing.circuit_breaker import PROBE_PAUSE_S
 from zephyr.client.operations import TIMEOUT_S
 
 
@@ -58,5 +58,5 @@ def test_a_living_prober_is_left_alone_but_a_forked_process_starts_its_own(clust
     cluster.wait(1)
     cluster.hung.clear()
     assert (cluster.run(cluster.call(computes_s=0)), cluster.took_s) == ([b"old"], 0)
-    monkeypatch.setattr("zephyr.client._outage.os.getpid", lambda: -1)
+    monkeypatch.setattr("zephyr.client._routing.circuit_breaker.os.getpid", lambda: -1)
     assert cluster.run(cluster.call()) == [b"cached"]

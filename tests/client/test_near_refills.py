@@ -12,10 +12,10 @@ import pytest
 
 from tests.support.clients.near_model import ModelNode
 from zephyr.client import AsyncClient, Response, Stats
-from zephyr.client._hedging import Latency
 from zephyr.client._near.batches import PAUSE_FIRST_S, PAUSE_MAX_S
 from zephyr.client._near.cache import LIFE_MAX_S
 from zephyr.client._near.refills import BATCH_KEYS_MAX, KEYS_MAX, REFILLED_BYTES_MAX, UNUSED_REFILLS_MAX
+from zephyr.client._routing.hedging import Latency
 from zephyr.client.failover import Failed
 from zephyr.client.messages import MARKER_TYPE
 

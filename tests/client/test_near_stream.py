@@ -14,9 +14,9 @@ import pytest
 from tests.support.cli.scripted_node import StandIn, server_tls
 from tests.support.waiting import WAIT_MAX_S, block_until
 from zephyr.client import AsyncClient, Client
+from zephyr.client._io.race import Leash
 from zephyr.client._near.events import LINE_BYTES_MAX, Event, EventParser
 from zephyr.client._near.stream import PREFIXES_MAX, QUERY_BYTES_MAX, NoStreamError, Stream, query_of
-from zephyr.client._race import Leash
 from zephyr.client.testing import redirect
 from zephyr.local.etcd import free_port
 

@@ -7,9 +7,9 @@ import pytest
 from tests.support.clients.model_cluster import HUNG
 from tests.support.clients.model_fills import StoringCluster, flattened
 from zephyr.client import Stats
-from zephyr.client._fills import SWEEP_PAUSES_S
-from zephyr.client._hedging import SAVED_LOOKS_FIRST
-from zephyr.client._policy import GRACE_S
+from zephyr.client._memoize.fills import SWEEP_PAUSES_S
+from zephyr.client._memoize.policy import GRACE_S
+from zephyr.client._routing.hedging import SAVED_LOOKS_FIRST
 from zephyr.client.messages import MARKER_TYPE
 
 STALE_S = 100
@@ -154,7 +154,7 @@ def test_a_release_goes_on_at_another_node(model):
 
 
 def test_a_permit_is_drawn_again_at_another_node(model, monkeypatch):
-    monkeypatch.setattr("zephyr.client._fills.FILLERS_AWAITED_MAX", -1)
+    monkeypatch.setattr("zephyr.client._memoize.fills.FILLERS_AWAITED_MAX", -1)
     cluster = model("permit")
     cluster.put("k", b"zephyr-fill-other", MARKER_TYPE, 2 * GRACE_S)
     cluster.run(cluster.call())

@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.clients.model_cluster import HUNG, ModelCluster
 from zephyr.client import OutcomeUnknownError
-from zephyr.client._hedging import CALM_S
+from zephyr.client._routing.hedging import CALM_S
 from zephyr.client.failover import PROBE_EVERY_S, REFRESH_S, Pause
 from zephyr.client.operations import TIMEOUT_S
 
@@ -120,7 +120,7 @@ def test_a_forked_process_does_not_wait_for_the_check_of_its_parent(model, monke
     cluster.wait(0.3)
     next(watch)  # The check that this begins has no thread in the child.
     cluster.wait(0.01)
-    monkeypatch.setattr("zephyr.client._write_watch.os", type("Child", (), {"getpid": lambda: -1}))
+    monkeypatch.setattr("zephyr.client._routing.write_watch.os", type("Child", (), {"getpid": lambda: -1}))
     assert cluster.run(cluster.client.incr("n"), after(0.5, cluster.client.incr("n"))) == [0, 1]
 
 

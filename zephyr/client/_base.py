@@ -7,10 +7,10 @@ import json
 from collections.abc import Callable, Coroutine, Iterable
 from typing import TYPE_CHECKING, Any, ClassVar, Generic, NoReturn, ParamSpec, TypeAlias, TypeVar, overload
 
-from zephyr.client._cached import CachedArguments, CachedFunction, CachedOptions, Decorator
 from zephyr.client._hooks import Hook, Observer
-from zephyr.client._outage import Outages
-from zephyr.client._policy import LEASE_S, Policy, Serializer
+from zephyr.client._memoize.decorator import CachedArguments, CachedFunction, CachedOptions, Decorator
+from zephyr.client._memoize.policy import LEASE_S, Policy, Serializer
+from zephyr.client._routing.circuit_breaker import Outages
 from zephyr.client.failover import Result
 from zephyr.client.locks import SLEEP_S
 from zephyr.client.messages import Stats

@@ -1,4 +1,4 @@
-"""`AsyncClient`: the operations as coroutines. `zephyr.client._loop_driver` performs their I/O."""
+"""`AsyncClient`: the operations as coroutines. `zephyr.client._io.loop_driver` performs their I/O."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Any, Concatenate
 
 from zephyr.client._base import Arguments, Awaited, BaseClient
 from zephyr.client._hooks import Hook, keys_reader
-from zephyr.client._lookups import Lookups
-from zephyr.client._loops import PerLoop
-from zephyr.client._policy import LEASE_S, Policy, Serializer
+from zephyr.client._io.lookups import Lookups
+from zephyr.client._io.loops import PerLoop
+from zephyr.client._memoize.policy import LEASE_S, Policy, Serializer
 from zephyr.client.credentials import names_authorities
 from zephyr.client.failover import Result, Steps
 from zephyr.client.locks import AsyncLock
@@ -22,7 +22,7 @@ from zephyr.client.operations import AnyKey, Key, Operations, Options, Quorum, T
 try:
     import aiohttp
 
-    from zephyr.client._loop_driver import LoopDriver, OnOneLoop
+    from zephyr.client._io.loop_driver import LoopDriver, OnOneLoop
 except ModuleNotFoundError as missing:
     raise ModuleNotFoundError(
         "AsyncClient needs aiohttp: install the client with its extra, as zephyrcache-client[aiohttp]", name="aiohttp"

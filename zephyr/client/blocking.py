@@ -13,14 +13,14 @@ from typing import TYPE_CHECKING, Any, Concatenate
 
 from zephyr.client._base import Arguments, BaseClient
 from zephyr.client._driving import drive
-from zephyr.client._fills import Fill, FillSteps
 from zephyr.client._hooks import Hook, Scope, keys_reader
-from zephyr.client._http import Connection, Watch
-from zephyr.client._lookups import Lookups, outcome_of
+from zephyr.client._io.http import Connection, Watch
+from zephyr.client._io.lookups import Lookups, outcome_of
+from zephyr.client._io.pool import Pool
+from zephyr.client._io.race import AbandonedError, Leash, Race, in_thread
+from zephyr.client._memoize.fills import Fill, FillSteps
+from zephyr.client._memoize.policy import LEASE_S, Policy, Serializer
 from zephyr.client._near.process import Computation
-from zephyr.client._policy import LEASE_S, Policy, Serializer
-from zephyr.client._pool import Pool
-from zephyr.client._race import AbandonedError, Leash, Race, in_thread
 from zephyr.client.errors import UnavailableError
 from zephyr.client.failover import CONNECT_SHARE, Failed, Hedge, Overtaken, Pause, Resolve, Result, Send, Step, Steps
 from zephyr.client.locks import Lock

@@ -1,6 +1,6 @@
 """Client-side failover and retries: which node gets a request, and when the request is sent again.
 
-A client stays with one node until that node fails; `zephyr.client._routing` has the exceptions. What happens
+A client stays with one node until that node fails; `zephyr.client._routing.router` has the exceptions. What happens
 then depends on what the failure proves:
 
     failure                         applied?    next attempt
@@ -11,7 +11,7 @@ then depends on what the failure proves:
     504, a proxy's 5xx              unknown     the same, within `retries`
 
 After the last node, the client pauses and starts over, within `retries` and `max_wait`. While no address
-answers at all, `zephyr.client._health_probe` ends the request sooner.
+answers at all, `zephyr.client._routing.health_probe` ends the request sooner.
 
 A node that gave no response, or a 5xx, comes last until it has answered a probe. A node that is picked anew must answer
 one too, before the client moves to it. Probes run beside the requests, so no request waits for a node that they test.
@@ -29,7 +29,7 @@ from collections.abc import Callable, Generator, Sequence
 from functools import partial
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
-from zephyr.client._addresses import Address, AddressTable, Host
+from zephyr.client._routing.addresses import Address, AddressTable, Host
 from zephyr.client.errors import ClientError, OutcomeUnknownError, UnavailableError, UnreachableError
 from zephyr.client.messages import Request, Response
 from zephyr.client.urls import Url

@@ -27,9 +27,9 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
 from zephyr.client._driving import drive, drive_async
-from zephyr.client._health_probe import one_wait
 from zephyr.client._hooks import internal_reads
-from zephyr.client._policy import DURATION_MAX_S, DURATION_MIN_S, RELEASE_WAIT_MAX_S
+from zephyr.client._memoize.policy import DURATION_MAX_S, DURATION_MIN_S, RELEASE_WAIT_MAX_S
+from zephyr.client._routing.health_probe import one_wait
 from zephyr.client.errors import (
     ClientError,
     ConditionFailedError,

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias, TypedDict, TypeVar
 from urllib.parse import quote, unquote_to_bytes, urlencode
 
 from zephyr.client._near.process import writing
-from zephyr.client._routing import Router
+from zephyr.client._routing.router import Router
 from zephyr.client.credentials import Authorities, bearer, renewed, tls_context
 from zephyr.client.errors import ClientError, ConditionFailedError, OutcomeUnknownError, UnavailableError
 from zephyr.client.failover import Attempts, Steps
@@ -55,7 +55,7 @@ DATABASES = 16
 NEAR_BYTES = 32 << 20
 NEAR_BYTES_MIN = 4096
 SIDE_PREFIX = b"zephyr-refresh:"
-"""The prefix of side keys: the refresh locks and permit counters of `zephyr.client._fills`."""
+"""The prefix of side keys: the refresh locks and permit counters of `zephyr.client._memoize.fills`."""
 MARKERS_MAX = 4
 """Limit of the fill leases that one operation removes from its key before it reports the node's refusal."""
 _QUOTED = [quote(bytes([byte]), safe="") for byte in range(256)]

@@ -17,7 +17,7 @@ import pytest
 from tests.support.clients.both_clients import CLIENTS
 from tests.support.waiting import until
 from zephyr.client import ClientError, OutcomeUnknownError
-from zephyr.client._write_watch import WriteWatch
+from zephyr.client._routing.write_watch import WriteWatch
 
 CALL_EVERY_S = 0.1
 ROWS = 4

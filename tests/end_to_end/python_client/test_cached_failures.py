@@ -8,8 +8,8 @@ import pytest
 from tests.support.clients.both_clients import CLIENTS
 from tests.support.waiting import NEVER_S, WAIT_MAX_S, block_until, until
 from zephyr.client import AsyncClient, ConditionFailedError, RejectedError
-from zephyr.client._fills import Fill
-from zephyr.client._outage import Requests
+from zephyr.client._memoize.fills import Fill
+from zephyr.client._routing.circuit_breaker import Requests
 from zephyr.client.failover import Failed
 
 SERVES_STALE = {"ttl": 1000, "stale": 1000, "lease": NEVER_S, "stale_if_error": True}
@@ -108,7 +108,7 @@ class Crowd:
 
 @pytest.fixture
 async def crowd(cache, lone_node, monkeypatch):
-    monkeypatch.setattr("zephyr.client._loop_driver.RELEASE_WAIT_MAX_S", WAIT_MAX_S)  # No lease outlives its call.
+    monkeypatch.setattr("zephyr.client._io.loop_driver.RELEASE_WAIT_MAX_S", WAIT_MAX_S)  # No lease outlives its call.
     async with AsyncClient(lone_node.http, timeout=WAIT_MAX_S) as client:
         callers = Crowd(client, monkeypatch)
         yield callers

@@ -23,7 +23,7 @@ from tests.support.clients.both_clients import CLIENTS
 from tests.support.clients.lone_client import ROOT, python_example, refusing_url
 from tests.support.waiting import NEVER_S, WAIT_MAX_S, block_until, until
 from zephyr.client import AsyncClient, Client, ClientError, ConditionFailedError, RejectedError, Stats
-from zephyr.client._loop_driver import IN_FLIGHT_MAX
+from zephyr.client._io.loop_driver import IN_FLIGHT_MAX
 from zephyr.client.failover import Failed
 from zephyr.client.messages import MARKER_TYPE
 
@@ -300,8 +300,8 @@ async def test_more_waiters_than_turns_do_not_starve_their_filler(async_cache):
 
 @pytest.mark.parametrize("kind", CLIENTS)
 async def test_an_outage_costs_one_timeout_for_all_nodes_and_an_invalidation_raises(kind, caplog, monkeypatch):
-    monkeypatch.setattr("zephyr.client._outage.Outage._probe", lambda *_: (step for step in ()))
-    monkeypatch.setattr("zephyr.client._outage.PROBE_PAUSE_S", NEVER_S)
+    monkeypatch.setattr("zephyr.client._routing.circuit_breaker.Outage._probe", lambda *_: (step for step in ()))
+    monkeypatch.setattr("zephyr.client._routing.circuit_breaker.PROBE_PAUSE_S", NEVER_S)
     caplog.set_level(logging.INFO, "zephyr.client")
     with socket.create_server(("127.0.0.1", 0)) as silent:
         async with kind([str(silent.getsockname()[1])] * 3, timeout=0.1, retries=0) as client:
@@ -318,8 +318,8 @@ class Silence:
     def __init__(self, cache, matches, monkeypatch):
         self.matches, self.waits, self._send = matches, 0, cache._send
         monkeypatch.setattr(cache, "_send", self.send)
-        monkeypatch.setattr("zephyr.client._outage.SLOW_SHARE", 0)
-        monkeypatch.setattr("zephyr.client._outage.PROBE_PAUSE_S", 0.01)
+        monkeypatch.setattr("zephyr.client._routing.circuit_breaker.SLOW_SHARE", 0)
+        monkeypatch.setattr("zephyr.client._routing.circuit_breaker.PROBE_PAUSE_S", 0.01)
 
     def send(self, send, watch):
         if not self.matches(send.request):

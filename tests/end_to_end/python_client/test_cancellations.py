@@ -9,8 +9,8 @@ import pytest
 
 from tests.support.waiting import WAIT_MAX_S
 from zephyr.client import AsyncClient
-from zephyr.client._connector import Connector
-from zephyr.client._loop_driver import LoopDriver
+from zephyr.client._io.connector import Connector
+from zephyr.client._io.loop_driver import LoopDriver
 
 NEVER_S = 3600
 SHARED = b"host-1"

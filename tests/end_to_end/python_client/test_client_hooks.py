@@ -405,7 +405,7 @@ async def test_concurrent_tasks_keep_their_own_parents_and_a_cancelled_one_ends_
 
 
 async def test_both_attempts_of_a_hedged_read_carry_the_same_traceparent(connect, traces, monkeypatch):
-    monkeypatch.setattr("zephyr.client._hedging.Latency.silence_s", lambda *_: 0.01)
+    monkeypatch.setattr("zephyr.client._routing.hedging.Latency.silence_s", lambda *_: 0.01)
     requests, respond = [], HangingNode._respond
     monkeypatch.setattr(HangingNode, "_respond", lambda *given: (requests.append(given[2]), respond(*given)))
     with HangingNode(b"hung", None, "body") as hung, HangingNode(b"well") as well:

@@ -489,8 +489,8 @@ def test_after_a_slow_failure_only_reads_bypass_the_cluster_until_it_answers(ali
     tolerant = alias(ignore_exceptions=True)
     backend.set_many(dict.fromkeys("abcde", "old"))
     with monkeypatch.context() as outage:
-        outage.setattr("zephyr.client._outage.SLOW_SHARE", 0)
-        outage.setattr("zephyr.client._outage.Outage._is_served", lambda *_: iter(()))
+        outage.setattr("zephyr.client._routing.circuit_breaker.SLOW_SHARE", 0)
+        outage.setattr("zephyr.client._routing.circuit_breaker.Outage._is_served", lambda *_: iter(()))
         fail(outage, "get_many", UnavailableError("timed out"))
         assert tolerant.get_many("a") == {}
         assert [tolerant.get("b"), tolerant.ttl("b"), tolerant.get_or_set("f", "new")] == [None, 0, "new"]

@@ -43,10 +43,10 @@ class Relay:
 
 @pytest.fixture
 async def relay(lone_node, monkeypatch):
-    monkeypatch.setattr("zephyr.client._routing.Router._ask_others", lambda *_: (step for step in ()))
-    monkeypatch.setattr("zephyr.client._write_watch.PROBE_WAIT_S", 0.01)
-    monkeypatch.setattr("zephyr.client._write_watch.ABANDON_AFTER_S", 0.01)
-    monkeypatch.setattr("zephyr.client._fills.SWEEP_PAUSES_S", (0.02,) * int(WAIT_MAX_S / 0.02))
+    monkeypatch.setattr("zephyr.client._routing.router.Router._ask_others", lambda *_: (step for step in ()))
+    monkeypatch.setattr("zephyr.client._routing.write_watch.PROBE_WAIT_S", 0.01)
+    monkeypatch.setattr("zephyr.client._routing.write_watch.ABANDON_AFTER_S", 0.01)
+    monkeypatch.setattr("zephyr.client._memoize.fills.SWEEP_PAUSES_S", (0.02,) * int(WAIT_MAX_S / 0.02))
     made = Relay(lone_node.http)
     async with await asyncio.start_server(made.serve, "127.0.0.1") as server:
         made.urls = [f"127.0.0.1:{server.sockets[0].getsockname()[1]}", lone_node.http]

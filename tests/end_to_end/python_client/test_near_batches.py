@@ -10,7 +10,7 @@ from tests.support.clients.near_readers import Relay
 from tests.support.waiting import NEVER_S, WAIT_MAX_S, until
 from tools import releases
 from zephyr.client import AsyncClient, Client
-from zephyr.client._hedging import Latency
+from zephyr.client._routing.hedging import Latency
 
 KEYS = ["k:a", "k:ü/+ %", b'k:\xff"', "k:empty"]
 

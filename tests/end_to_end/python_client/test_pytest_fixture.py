@@ -82,8 +82,8 @@ def test_clients_that_were_made_at_import_use_the_tests_node_only_during_the_tes
 
 def test_an_outage_of_the_real_cluster_does_not_keep_a_test_from_its_node(lone_node, monkeypatch):
     monkeypatch.setenv("ZEPHYR_URL", "http://127.0.0.1:1")
-    monkeypatch.setattr("zephyr.client._outage.SLOW_SHARE", 0)
-    monkeypatch.setattr("zephyr.client._outage.Outage._probe", lambda *_: (step for step in ()))
+    monkeypatch.setattr("zephyr.client._routing.circuit_breaker.SLOW_SHARE", 0)
+    monkeypatch.setattr("zephyr.client._routing.circuit_breaker.Outage._probe", lambda *_: (step for step in ()))
     with Client(timeout=WAIT_MAX_S) as cache:
         cache.get_or_set("outage", lambda: "uncached")
         with redirect(lone_node.http):

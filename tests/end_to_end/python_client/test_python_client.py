@@ -124,7 +124,7 @@ async def test_a_kill_under_load_fails_no_read_or_plain_write_and_counts_no_step
 
 
 async def test_reads_find_their_owners_and_leave_one_that_hangs(start_cluster, monkeypatch):
-    monkeypatch.setattr("zephyr.client._routing.REFRESH_S", 1)
+    monkeypatch.setattr("zephyr.client._routing.router.REFRESH_S", 1)
     cluster, served_by, owners = await start_cluster(4), [], {}
     urls, keys = [node.http for node in cluster.nodes], [f"k{number}" for number in range(60)]
     monkeypatch.setattr(

@@ -7,9 +7,9 @@ from urllib.parse import parse_qsl, unquote
 
 from tests.support.clients.model_cluster import ModelCluster
 from zephyr.client import ClientError, Response, Stats
-from zephyr.client._fills import Fill
-from zephyr.client._outage import Outages
-from zephyr.client._policy import Policy
+from zephyr.client._memoize.fills import Fill
+from zephyr.client._memoize.policy import Policy
+from zephyr.client._routing.circuit_breaker import Outages
 from zephyr.client.failover import Pause
 from zephyr.client.messages import MARKER_TYPE
 

@@ -7,7 +7,7 @@ from math import inf
 from urllib.parse import parse_qsl, unquote_to_bytes
 
 from zephyr.client import Client, Response
-from zephyr.client._loop_driver import LoopDriver
+from zephyr.client._io.loop_driver import LoopDriver
 from zephyr.client._near.cache import NearCache, System
 from zephyr.client._near.events import Event
 from zephyr.client._near.stream import NoStreamError

@@ -17,9 +17,9 @@ from functools import partial
 from math import inf
 from urllib.parse import quote
 
-from zephyr.client._hedging import Latency
 from zephyr.client._near.copies import Reading
 from zephyr.client._near.readings import of_refills
+from zephyr.client._routing.hedging import Latency
 from zephyr.client.failover import Failed, Hedge, Send, Steps
 from zephyr.client.messages import CHECKSUM_HEADER, KeyRead, Request, Response
 

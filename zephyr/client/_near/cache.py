@@ -28,8 +28,9 @@ from functools import partial
 from math import inf
 from typing import Any, NamedTuple, Protocol, TypeVar
 
-from zephyr.client._http import Watch
 from zephyr.client._interruptions import raise_unless_repeated
+from zephyr.client._io.http import Watch
+from zephyr.client._io.race import AbandonedError, Leash
 from zephyr.client._near.batches import Batches, replacing_first_request
 from zephyr.client._near.copies import CLOCK_JUMP_S, CLOCK_RATE, Copies, Copy, Reading
 from zephyr.client._near.events import Event
@@ -39,7 +40,6 @@ from zephyr.client._near.refills import Refills
 from zephyr.client._near.results import MAKER_BYTES, Decoder, maker_of
 from zephyr.client._near.retries import Retries
 from zephyr.client._near.stream import NoStreamError, covering
-from zephyr.client._race import AbandonedError, Leash
 from zephyr.client.failover import Send, Steps
 from zephyr.client.messages import Response
 from zephyr.system.clock import monotonic_s

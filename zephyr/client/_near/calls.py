@@ -8,12 +8,12 @@ from collections.abc import Callable
 from typing import Any
 
 from zephyr.client._interruptions import raise_unless_repeated
-from zephyr.client._keys import OrderedKey
+from zephyr.client._memoize.keys import OrderedKey
 from zephyr.client._near.cache import NearCache
 from zephyr.client._near.copies import CLOCK_RATE
 from zephyr.client._near.results import Decoder
 from zephyr.client._near.stream import PREFIX_BYTES_MAX
-from zephyr.client._records import ATOMS
+from zephyr.client._typed.records import ATOMS
 
 REMEMBERED_KEYS_MAX = 4096
 ARGUMENTS_BYTES_MAX = 512

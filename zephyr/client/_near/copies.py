@@ -49,7 +49,7 @@ class Reading(NamedTuple):
     version: str = ""
     ttl_s: float = inf
     order: str = ""
-    """The order that the result of a cached function records (`zephyr.client._keys`)."""
+    """The order that the result of a cached function records (`zephyr.client._memoize.keys`)."""
 
 
 class Copy:

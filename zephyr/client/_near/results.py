@@ -12,7 +12,7 @@ from itertools import repeat
 from typing import Any, Protocol
 
 from zephyr.client._interruptions import raise_unless_repeated
-from zephyr.client._records import ATOMS
+from zephyr.client._typed.records import ATOMS
 
 IMMUTABLE = ATOMS | {float}
 _PLAIN = IMMUTABLE | {dict, list, tuple}

@@ -18,7 +18,7 @@ from itertools import islice
 from typing import Any, NamedTuple, TypeVar
 from urllib.parse import quote
 
-from zephyr.client._http import RECEIVE_BYTES, Connection, Watch
+from zephyr.client._io.http import RECEIVE_BYTES, Connection, Watch
 from zephyr.client._near.events import Event, EventParser
 from zephyr.client._near.session import headers_of, refusal_reason_of, tls_of
 from zephyr.client.credentials import Authorities, names_authorities, renewed, tls_context

@@ -23,10 +23,10 @@ from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache, default_
 from django.core.exceptions import ImproperlyConfigured, SynchronousOnlyOperation
 from django.utils.module_loading import import_string
 
-from zephyr.client._health_probe import one_wait
 from zephyr.client._hooks import handling, internal_reads
+from zephyr.client._memoize.policy import DURATION_MAX_S, DURATION_MIN_S
 from zephyr.client._near.process import Computation
-from zephyr.client._policy import DURATION_MAX_S, DURATION_MIN_S
+from zephyr.client._routing.health_probe import one_wait
 from zephyr.client.django._errors import OUTAGES, as_connection_error
 from zephyr.client.django._keys import PREFIX_BYTES_MAX, Pattern, is_shortened, prefix_of, stored_name, to_bytes
 from zephyr.client.django._settings import shared_client

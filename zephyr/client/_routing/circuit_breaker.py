@@ -20,8 +20,8 @@ import weakref
 from typing import Any
 
 from zephyr.client._forks import copy_at_fork
-from zephyr.client._hedging import LookBudget
-from zephyr.client._write_watch import AbandonedWriteError
+from zephyr.client._routing.hedging import LookBudget
+from zephyr.client._routing.write_watch import AbandonedWriteError
 from zephyr.client.errors import ClientError, OutcomeUnknownError, RejectedError, UnavailableError
 from zephyr.client.failover import Background, Pause, Steps
 from zephyr.client.messages import MARKER_TYPE, ORDER_CODING, Entry, Miss, Response, is_miss, order_in

@@ -10,15 +10,15 @@ from collections.abc import Callable, Iterable
 from itertools import chain, combinations, islice
 from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypedDict, TypeVar, overload
 
-from zephyr.client._argument_classes import ArgumentClasses
-from zephyr.client._argument_types import ArgumentTypes
-from zephyr.client._definitions import FirstArgument, signature_of
 from zephyr.client._hooks import Observer, with_near_hits
 from zephyr.client._interruptions import raise_unless_repeated
-from zephyr.client._keys import call_key, function_name, shortened
-from zephyr.client._policy import Policy, Serializer
-from zephyr.client._records import ATOMS
-from zephyr.client._typed import TypedJson
+from zephyr.client._memoize.argument_classes import ArgumentClasses
+from zephyr.client._memoize.argument_types import ArgumentTypes
+from zephyr.client._memoize.definitions import FirstArgument, signature_of
+from zephyr.client._memoize.keys import call_key, function_name, shortened
+from zephyr.client._memoize.policy import Policy, Serializer
+from zephyr.client._typed.records import ATOMS
+from zephyr.client._typed.serializer import TypedJson
 from zephyr.client.messages import Stats
 from zephyr.client.operations import Key, Ttl, to_bytes
 

@@ -14,16 +14,16 @@ from typing import Any
 import aiohttp
 from yarl import URL
 
-from zephyr.client._async_race import AsyncRace, AsyncRaces
-from zephyr.client._connector import Connector, reset_if_unanswered, send_once
 from zephyr.client._driving import drive_async
-from zephyr.client._fills import Fill, FillSteps, Operation
 from zephyr.client._hooks import Observer, Scope
-from zephyr.client._lookups import Lookups, outcome_of
+from zephyr.client._io.async_race import AsyncRace, AsyncRaces
+from zephyr.client._io.connector import Connector, reset_if_unanswered, send_once
+from zephyr.client._io.lookups import Lookups, outcome_of
+from zephyr.client._memoize.fills import Fill, FillSteps, Operation
+from zephyr.client._memoize.policy import RELEASE_WAIT_MAX_S, Policy
 from zephyr.client._near.process import Computation
 from zephyr.client._near.session import refusal_reason_of, tls_of
-from zephyr.client._outage import Outages
-from zephyr.client._policy import RELEASE_WAIT_MAX_S, Policy
+from zephyr.client._routing.circuit_breaker import Outages
 from zephyr.client.errors import UnavailableError
 from zephyr.client.failover import CONNECT_SHARE, Failed, Hedge, Overtaken, Pause, Resolve, Result, Send, Step, Steps
 from zephyr.client.messages import Response, Stats

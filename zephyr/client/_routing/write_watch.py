@@ -20,9 +20,9 @@ import os
 from collections.abc import Callable
 from functools import partial
 
-from zephyr.client._addresses import Address
-from zephyr.client._hedging import SILENCE_TIMEOUT_SHARE, CheckBudget, Latency, PeakLatency
-from zephyr.client._topology import NodeFacts, Quorums
+from zephyr.client._routing.addresses import Address
+from zephyr.client._routing.hedging import SILENCE_TIMEOUT_SHARE, CheckBudget, Latency, PeakLatency
+from zephyr.client._routing.topology import NodeFacts, Quorums
 from zephyr.client.errors import OutcomeUnknownError
 from zephyr.client.failover import PROBE, SECOND_NODES_MAX, Background, Failed, Hedge, Nodes, Pause, Send, Steps
 from zephyr.client.messages import Request, Response

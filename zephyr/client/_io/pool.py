@@ -8,7 +8,7 @@ import threading
 from typing import TypeAlias
 
 from zephyr.client._forks import copy_at_fork
-from zephyr.client._http import Connection
+from zephyr.client._io.http import Connection
 from zephyr.client.failover import Node
 from zephyr.system.clock import monotonic_s
 

@@ -13,7 +13,7 @@ Each attempt is hedged: after a silence, a second node is asked too.
     does so                                has answered nobody               is silent, and comes last
     does so within the time of a silence   has answered nobody               is hung too: its reads leave on credit
 
-Writes are not hedged, but `zephyr.client._write_watch` finds a silent node by them too.
+Writes are not hedged, but `zephyr.client._routing.write_watch` finds a silent node by them too.
 
 A *refresh* runs in the background. It fetches the slot map if the ring has changed, and asks new addresses who they are.
 """
@@ -23,11 +23,11 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from functools import partial
 
-from zephyr.client._addresses import Address
-from zephyr.client._health_probe import HealthProbe
-from zephyr.client._hedging import HedgeBudget, Latency
-from zephyr.client._topology import NodeFacts, Quorums, SlotMap, slot_of
-from zephyr.client._write_watch import WriteWatch
+from zephyr.client._routing.addresses import Address
+from zephyr.client._routing.health_probe import HealthProbe
+from zephyr.client._routing.hedging import HedgeBudget, Latency
+from zephyr.client._routing.topology import NodeFacts, Quorums, SlotMap, slot_of
+from zephyr.client._routing.write_watch import WriteWatch
 from zephyr.client.errors import ClientError
 from zephyr.client.failover import (
     PROBE,

@@ -11,7 +11,7 @@ from enum import Enum
 from types import UnionType
 from typing import Any
 
-from zephyr.client._definitions import evaluated, globals_of, locals_of
+from zephyr.client._memoize.definitions import evaluated, globals_of, locals_of
 
 _SIMPLE_MODULES = {"builtins", "datetime", "decimal", "uuid"}
 _PROMOTED = {float: (float, int), complex: (complex, float, int)}

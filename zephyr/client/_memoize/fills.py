@@ -43,10 +43,10 @@ from functools import partial
 from typing import Any, NamedTuple, TypeAlias
 
 from zephyr.client._interruptions import raise_unless_repeated
-from zephyr.client._keys import OrderedKey
-from zephyr.client._outage import OTHER_ORDER_TYPE, Outages, Requests
-from zephyr.client._policy import GRACE_S, Policy, UnstorableError
-from zephyr.client._write_watch import AbandonedWriteError
+from zephyr.client._memoize.keys import OrderedKey
+from zephyr.client._memoize.policy import GRACE_S, Policy, UnstorableError
+from zephyr.client._routing.circuit_breaker import OTHER_ORDER_TYPE, Outages, Requests
+from zephyr.client._routing.write_watch import AbandonedWriteError
 from zephyr.client.errors import ClientError, ConditionFailedError, OutcomeUnknownError, RejectedError, UnavailableError
 from zephyr.client.failover import Background, Pause, Result, Steps
 from zephyr.client.messages import MARKER_TYPE, Entry, Miss, Stats

@@ -15,12 +15,12 @@ from importlib import import_module
 from types import UnionType
 from typing import Any, NamedTuple, Union, get_args, get_origin
 
-from zephyr.client import _binary_json
-from zephyr.client._definitions import evaluated, globals_of, locals_of, signature_of
 from zephyr.client._interruptions import raise_unless_repeated
-from zephyr.client._keys import have_one_form
-from zephyr.client._policy import UnstorableError
-from zephyr.client._records import Original, holds_iterator, is_record
+from zephyr.client._memoize.definitions import evaluated, globals_of, locals_of, signature_of
+from zephyr.client._memoize.keys import have_one_form
+from zephyr.client._memoize.policy import UnstorableError
+from zephyr.client._typed import binary_json as _binary_json
+from zephyr.client._typed.records import Original, holds_iterator, is_record
 
 PYDANTIC_MIN = (2, 11)
 """The first version that can read fields by their names although they have aliases."""
@@ -59,7 +59,7 @@ class TypedJson:
     def dumps(self, result: object, /) -> str:
         """Raises TypeError if the result contradicts the annotation, and UnstorableError if it would change."""
         # Imported late, because it needs decimal and uuid, which would slow down each start of the CLI.
-        from zephyr.client._lossless import is_lossless  # noqa: PLC0415
+        from zephyr.client._typed.lossless import is_lossless  # noqa: PLC0415
 
         codec = self._built()
         if (
@@ -121,7 +121,7 @@ class TypedJson:
 
 def _exact_text(codec: _Codec, value: object, result: object) -> str:
     """Return the first form of a converted result that reads back the same. Raises UnstorableError."""
-    from zephyr.client._lossless import is_same  # noqa: PLC0415
+    from zephyr.client._typed.lossless import is_same  # noqa: PLC0415
 
     def exact_text(encode: Callable[[Any], bytes]) -> str | None:
         text = encode(value).decode()

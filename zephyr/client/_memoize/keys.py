@@ -28,7 +28,7 @@ from itertools import takewhile
 from pathlib import Path, PurePath, PureWindowsPath
 from typing import Any
 
-from zephyr.client._argument_classes import ArgumentClasses, is_generated_row
+from zephyr.client._memoize.argument_classes import ArgumentClasses, is_generated_row
 
 KEY_BYTES_MAX = 1024
 """The longest key of `@cached`. It never changes, so that clients of all releases make the same keys."""

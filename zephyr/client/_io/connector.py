@@ -10,7 +10,7 @@ from typing import Any
 
 import aiohttp
 
-from zephyr.client._http import reset_on_close
+from zephyr.client._io.http import reset_on_close
 
 IDLE_CONNECTIONS_MAX = 200
 """Twice the operations in flight, because each burst of reads divides differently among the nodes."""

@@ -14,7 +14,7 @@ import math
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, NamedTuple
 
-from zephyr.client._topology import NodeFacts
+from zephyr.client._routing.topology import NodeFacts
 from zephyr.client.messages import NODE_HEADER, Response
 from zephyr.client.urls import Url
 

@@ -10,7 +10,7 @@ import contextlib
 import threading
 from collections.abc import Callable
 
-from zephyr.client._http import Watch
+from zephyr.client._io.http import Watch
 from zephyr.client.failover import Failed, Hedge, Overtaken, Steps
 
 SLICE_S = 0.02

@@ -25,8 +25,8 @@ from collections.abc import Iterator
 from contextvars import ContextVar
 from functools import partial
 
-from zephyr.client._addresses import Address, AddressTable, Host
 from zephyr.client._contexts import assigned
+from zephyr.client._routing.addresses import Address, AddressTable, Host
 from zephyr.client.errors import ClientError, UnreachableError
 from zephyr.client.failover import (
     CONNECT_SHARE,

@@ -22,9 +22,16 @@ from pathlib import PurePath
 from typing import Any
 from uuid import UUID
 
-from zephyr.client._column_order import is_out_of_order
 from zephyr.client._interruptions import raise_unless_repeated
-from zephyr.client._records import ATOMS, attribute_columns, attributes_of, given_fields, is_record, names_by_alias
+from zephyr.client._typed.column_order import is_out_of_order
+from zephyr.client._typed.records import (
+    ATOMS,
+    attribute_columns,
+    attributes_of,
+    given_fields,
+    is_record,
+    names_by_alias,
+)
 
 BULK_MIN = 8
 """Shorter lists are cheaper to compare pair by pair."""

@@ -1,0 +1,1 @@
+"""The sockets, threads and event loops of both clients. All other modules of the client perform no I/O."""
