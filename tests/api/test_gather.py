@@ -25,8 +25,9 @@ from zephyr.documents.views import Views
 from zephyr.gossip.death_certificates import ReportedDeath
 from zephyr.node import Node
 from zephyr.node.view import NodeView
-from zephyr.protocol.model import MemberView
-from zephyr.protocol.operations import UNSENT, ReadPage, Refusal
+from zephyr.protocol.model import UNSENT, MemberView
+from zephyr.protocol.operations.cluster import ReadPage
+from zephyr.protocol.operations.refusals import Refusal
 
 SHORT_S = 0.4
 

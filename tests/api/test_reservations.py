@@ -10,7 +10,8 @@ from zephyr.api.admin import reservations
 from zephyr.api.admin.reservations import DiskReservationResult, DiskReservations
 from zephyr.node.view import NodeView
 from zephyr.protocol.model import UNSENT
-from zephyr.protocol.operations import PageText, Refusal, bad_request
+from zephyr.protocol.operations.cluster import PageText
+from zephyr.protocol.operations.refusals import Refusal, bad_request
 
 
 class Disk:

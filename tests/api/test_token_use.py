@@ -14,7 +14,8 @@ from tests.support.waiting import NEVER_S
 from zephyr.api.admin import gather
 from zephyr.api.admin.token_use import token_list
 from zephyr.config import Settings, parse_address
-from zephyr.protocol.operations import ReadPage, bad_request
+from zephyr.protocol.operations.cluster import ReadPage
+from zephyr.protocol.operations.refusals import bad_request
 from zephyr.protocol.tokens import TOKENS_MAX, parse_tokens
 
 OPERATOR, OLD, NEW = "the-operators-own-secret", "the-old-secret-of-shop", "the-new-secret-of-shop"

@@ -10,7 +10,6 @@ from pathlib import Path
 import msgpack
 import pytest
 
-from zephyr.protocol import operations as op
 from zephyr.protocol.frames import decode_frame, encode_reply, encode_request
 from zephyr.protocol.keys import DatabaseKey
 from zephyr.protocol.loss_report import LossReport, pack_reports
@@ -21,6 +20,103 @@ from zephyr.protocol.model import (
     PreviewText,
     UpdateRequest,
     ValueFacts,
+)
+from zephyr.protocol.operations.cluster import (
+    Broadcasts,
+    PageText,
+    ReadPage,
+    Relay,
+    ReportReadiness,
+    ReportSlotMap,
+    RingText,
+    ShareScript,
+)
+from zephyr.protocol.operations.large import (
+    AskBusy,
+    AwaitParts,
+    BodyNews,
+    BodyReplies,
+    BusyReport,
+    PullBody,
+    PullSnapshot,
+    QueuedParts,
+    ReadBody,
+    SnapshotPage,
+)
+from zephyr.protocol.operations.message import OK, Done, Message
+from zephyr.protocol.operations.pubsub import (
+    AskStreams,
+    CountSubscribers,
+    Farewell,
+    PassPublications,
+    Receivers,
+    Streams,
+    SubscriberCounts,
+)
+from zephyr.protocol.operations.queries import (
+    ClockReading,
+    Explain,
+    Inspect,
+    Inspected,
+    KeyFacts,
+    KeyList,
+    KeyState,
+    ListKeys,
+    ReadClock,
+    Sampled,
+    SampleKeys,
+)
+from zephyr.protocol.operations.refusals import Refusal, decode_answer
+from zephyr.protocol.operations.repair import (
+    AskForgotten,
+    CheckKeys,
+    CheckSavedKeys,
+    CompareTree,
+    Confirmations,
+    ConfirmValues,
+    Fetch,
+    FetchPage,
+    ForgottenSlots,
+    KeyStatements,
+    LossReports,
+    MissingKeys,
+    PullRanges,
+    RangePage,
+    ReportUses,
+    RestoreCopies,
+    TreeDigests,
+)
+from zephyr.protocol.operations.single_keys import (
+    Batch,
+    BatchAnswers,
+    DropRecord,
+    FastAcceptRecord,
+    FoundKeys,
+    FoundRecord,
+    FoundReplies,
+    KeepHint,
+    ReadKeys,
+    ReadRecord,
+    ReadReplies,
+    ReadVersion,
+    Repaired,
+    RepairRecord,
+    WriteRecord,
+    Written,
+)
+from zephyr.protocol.operations.table import OPERATIONS, call_of
+from zephyr.protocol.operations.tracking import AskChanges, Changes
+from zephyr.protocol.operations.updates import (
+    AcceptDifference,
+    AcceptWithReceipts,
+    Fence,
+    FenceReply,
+    ForwardUpdate,
+    ForwardUpdates,
+    Recall,
+    Recalled,
+    UpdateOutcome,
+    UpdateOutcomes,
 )
 from zephyr.protocol.pages import GHOST, SlotPart, pack_page
 from zephyr.protocol.peer import LENGTH_BYTES, Status
@@ -62,7 +158,7 @@ VERSION = HybridLogicalClock("n2").stamp(1_700_000_000_000)
 RECORD = pack_record(VERSION, b"value", EXPIRY_MS, b"text/plain")
 KEY, SLOT, PACKED_SLOT = b"key", 12539, b"\x30\xfb"
 RING = bytes.fromhex("fe74301a902000000001c3a0ad7a2f6e")
-FOUND, DIGEST = op.FoundRecord(RECORD, True, VERSION_ZERO), op.FoundRecord(VERSION, True, VERSION_ZERO)
+FOUND, DIGEST = FoundRecord(RECORD, True, VERSION_ZERO), FoundRecord(VERSION, True, VERSION_ZERO)
 BALLOT = HybridLogicalClock("n3").stamp_update(NOW_MS)
 BODY = empty_body(is_ranked=False).changed({b"field": b"value"})
 STEP = pack_delta(VERSION, BALLOT, {b"field": b"value", b"gone": None}, BODY)
@@ -88,257 +184,251 @@ STATES = pack_states(
 LONG_RECORD, GROWN_RECORD = pack_record(VERSION, bytes(3000)), pack_record(BALLOT, bytes(3000) + b"more")
 STUB = pack_record(VERSION, b"", extensions=type_extension(ValueType.LIST))
 UPDATE = (
-    op.ForwardUpdate(KEY, "increment", ((True, (VERSION,)),), b"v", b"text/plain", 500, -3, "all", 1500),
-    op.UpdateOutcome("conflict", "why", RECORD, VERSION, True, answered=2, asked=3, hinted=("n3",)),
+    ForwardUpdate(KEY, "increment", ((True, (VERSION,)),), b"v", b"text/plain", 500, -3, "all", 1500),
+    UpdateOutcome("conflict", "why", RECORD, VERSION, True, answered=2, asked=3, hinted=("n3",)),
 )
 
 CASES = {
-    "read of an absent key": (op.ReadRecord(KEY), op.FoundRecord(None, True, VERSION_ZERO)),
-    "write": (op.WriteRecord(KEY, RECORD), op.Written(applied=True, existed=False, newest=VERSION, unix_ms=NOW_MS)),
-    "read": (op.ReadRecord(KEY), FOUND),
-    "digest": (op.ReadVersion(KEY), DIGEST),
-    "promise": (op.ReadVersion(KEY, promised=VERSION), DIGEST),
-    "repair": (op.RepairRecord(KEY, RECORD), op.Repaired(has_changed=True)),
-    "drop": (op.DropRecord(KEY, VERSION), op.Repaired(has_changed=False)),
-    "keep": (op.KeepHint("n3", KEY, RECORD), op.Done()),
+    "read of an absent key": (ReadRecord(KEY), FoundRecord(None, True, VERSION_ZERO)),
+    "write": (WriteRecord(KEY, RECORD), Written(applied=True, existed=False, newest=VERSION, unix_ms=NOW_MS)),
+    "read": (ReadRecord(KEY), FOUND),
+    "digest": (ReadVersion(KEY), DIGEST),
+    "promise": (ReadVersion(KEY, promised=VERSION), DIGEST),
+    "repair": (RepairRecord(KEY, RECORD), Repaired(has_changed=True)),
+    "drop": (DropRecord(KEY, VERSION), Repaired(has_changed=False)),
+    "keep": (KeepHint("n3", KEY, RECORD), Done()),
     "batch": (
-        op.Batch((op.call_of(op.ReadRecord(KEY)), op.call_of(op.ReadVersion(KEY)))),
-        op.BatchAnswers(((op.OK, FOUND.encode()), (op.OK, DIGEST.encode()))),
+        Batch((call_of(ReadRecord(KEY)), call_of(ReadVersion(KEY)))),
+        BatchAnswers(((OK, FOUND.encode()), (OK, DIGEST.encode()))),
     ),
-    "fetch": (op.Fetch((KEY, b"other")), op.FetchPage(((KEY, RECORD),), 2)),
+    "fetch": (Fetch((KEY, b"other")), FetchPage(((KEY, RECORD),), 2)),
     "list": (
-        op.ListKeys(SLOT, b"a", SLOT + 1, prefix=b"k", limit=10),
-        op.KeyList(((KEY, VERSION, False),), SLOT + 1, b"", ()),
+        ListKeys(SLOT, b"a", SLOT + 1, prefix=b"k", limit=10),
+        KeyList(((KEY, VERSION, False),), SLOT + 1, b"", ()),
     ),
-    "explain": (op.Explain(KEY), op.KeyState("value", VERSION, EXPIRY_MS, True, True, ("n3",))),
-    "ring": (op.RingText(), op.RingText()),
-    "newer ring": (op.RingText(b"{}"), op.RingText(b"{}")),
+    "explain": (Explain(KEY), KeyState("value", VERSION, EXPIRY_MS, True, True, ("n3",))),
+    "ring": (RingText(), RingText()),
+    "newer ring": (RingText(b"{}"), RingText(b"{}")),
     "update": UPDATE,
-    "broadcasts": (op.Broadcasts(b"packet"), op.Done()),
+    "broadcasts": (Broadcasts(b"packet"), Done()),
     "relay": (
-        op.Relay("n3", *op.call_of(op.Fetch((KEY,)))),
-        op.Refusal(Status.UNREACHABLE, ("there is no way to that member",)),
+        Relay("n3", *call_of(Fetch((KEY,)))),
+        Refusal(Status.UNREACHABLE, ("there is no way to that member",)),
     ),
-    "other ring": (op.ReadRecord(KEY), op.Refusal(Status.OTHER_RING, (RING,))),
+    "other ring": (ReadRecord(KEY), Refusal(Status.OTHER_RING, (RING,))),
     "redis commands": (
         encode_update(UpdateRequest(KEY, "commands", commands=[[b"HGETALL", KEY]]), 1.5),
         encode_outcome(Outcome(replies=[{b"field": b"value"}, [None, -1, b"bulk"], "OK", Error("ERR why")])),
     ),
-    "fetch with uses": (op.Fetch((b"k",)), op.FetchPage(((b"k", RECORD),), 1, (0,))),
-    "used": (op.ReportUses((b"j", b"k")), op.MissingKeys((b"k",))),
-    "restore": (op.RestoreCopies(((b"k", RECORD),)), op.Done()),
-    "script": (op.ShareScript(b"return 1"), op.Done()),
-    "page": (op.ReadPage("/info"), op.PageText(b"{}")),
-    "updates": (op.ForwardUpdates(UPDATE[:1] * 2), op.UpdateOutcomes(UPDATE[1:] * 2)),
+    "fetch with uses": (Fetch((b"k",)), FetchPage(((b"k", RECORD),), 1, (0,))),
+    "used": (ReportUses((b"j", b"k")), MissingKeys((b"k",))),
+    "restore": (RestoreCopies(((b"k", RECORD),)), Done()),
+    "script": (ShareScript(b"return 1"), Done()),
+    "page": (ReadPage("/info"), PageText(b"{}")),
+    "updates": (ForwardUpdates(UPDATE[:1] * 2), UpdateOutcomes(UPDATE[1:] * 2)),
     "hash in a database": (
-        op.WriteRecord(
-            DatabaseKey(15, KEY), pack_record(VERSION, b"fields", extensions=type_extension(ValueType.HASH))
-        ),
-        op.Written(applied=True, existed=False, newest=VERSION, unix_ms=NOW_MS),
+        WriteRecord(DatabaseKey(15, KEY), pack_record(VERSION, b"fields", extensions=type_extension(ValueType.HASH))),
+        Written(applied=True, existed=False, newest=VERSION, unix_ms=NOW_MS),
     ),
     "count": (
-        op.ListKeys(0, b"", 2048, b"", 10, database=15, value_type=1, is_counting=True),
-        op.KeyList((), 2048, b"", (), counts=((7, 3),)),
+        ListKeys(0, b"", 2048, b"", 10, database=15, value_type=1, is_counting=True),
+        KeyList((), 2048, b"", (), counts=((7, 3),)),
     ),
-    "clock": (op.ReadClock(), op.ClockReading(NOW_MS)),
-    "write of a head": (op.WriteRecord(KEY, HEAD), op.Refusal(Status.NO_BODY)),
-    "repair of a head": (op.RepairRecord(KEY, HEAD), op.Repaired(has_changed=True, lacks_body=True)),
-    "brief read": (op.ReadRecord(KEY, is_brief=True), op.FoundRecord(without_change(HEAD), True, VERSION_ZERO)),
-    "pull body": (op.PullBody(KEY, HEAD, (VERSION,)), op.BodyNews(BALLOT, False, STEP, HEAD)),
-    "pull snapshot": (op.PullSnapshot(KEY, BALLOT, 0), op.SnapshotPage(*BODY.page(0))),
-    "read body": (op.ReadBody(KEY, HEAD, b"\x90", 5, 1500), op.BodyReplies(b"\x90", 3000)),
+    "clock": (ReadClock(), ClockReading(NOW_MS)),
+    "write of a head": (WriteRecord(KEY, HEAD), Refusal(Status.NO_BODY)),
+    "repair of a head": (RepairRecord(KEY, HEAD), Repaired(has_changed=True, lacks_body=True)),
+    "brief read": (ReadRecord(KEY, is_brief=True), FoundRecord(without_change(HEAD), True, VERSION_ZERO)),
+    "pull body": (PullBody(KEY, HEAD, (VERSION,)), BodyNews(BALLOT, False, STEP, HEAD)),
+    "pull snapshot": (PullSnapshot(KEY, BALLOT, 0), SnapshotPage(*BODY.page(0))),
+    "read body": (ReadBody(KEY, HEAD, b"\x90", 5, 1500), BodyReplies(b"\x90", 3000)),
     "write with an origin": (
-        op.WriteRecord(KEY, pack_record(BALLOT, b"\x80", extensions=type_extension(ValueType.HASH), origin=VERSION)),
-        op.Written(applied=True, existed=True, newest=BALLOT, unix_ms=NOW_MS),
+        WriteRecord(KEY, pack_record(BALLOT, b"\x80", extensions=type_extension(ValueType.HASH), origin=VERSION)),
+        Written(applied=True, existed=True, newest=BALLOT, unix_ms=NOW_MS),
     ),
     "contested write": (
         encode_update(UpdateRequest(KEY, "put", value=b"v", sent_version=VERSION), 1.5),
         encode_outcome(Outcome(version=VERSION)),
     ),
     "pull ranges": (
-        op.PullRanges(SLOT.to_bytes(8) + (5).to_bytes(8) + (1).to_bytes(4), b"", has_room=True, lists_all=False),
-        op.RangePage(pack_page([SlotPart(SLOT, {KEY: RECORD}, [NOW_MS], GHOST.pack(7, VERSION))]), 0, RING, b"next"),
+        PullRanges(SLOT.to_bytes(8) + (5).to_bytes(8) + (1).to_bytes(4), b"", has_room=True, lists_all=False),
+        RangePage(pack_page([SlotPart(SLOT, {KEY: RECORD}, [NOW_MS], GHOST.pack(7, VERSION))]), 0, RING, b"next"),
     ),
-    "slot map": (op.ReportSlotMap("n1", bytes(range(20))), op.Done()),
+    "slot map": (ReportSlotMap("n1", bytes(range(20))), Done()),
     "list by rank": (
-        op.ListKeys(SLOT, b"a", SLOT + 2, b"k", 10, rank=7, slots=(SLOT,)),
-        op.KeyList(((KEY, VERSION, False),), SLOT, KEY, (), rank=1 << 32),
+        ListKeys(SLOT, b"a", SLOT + 2, b"k", 10, rank=7, slots=(SLOT,)),
+        KeyList(((KEY, VERSION, False),), SLOT, KEY, (), rank=1 << 32),
     ),
     "compare tree": (
-        op.CompareTree("n2", (-16384, SLOT)),
-        op.TreeDigests((b"\x03" + (5).to_bytes(8) + (7).to_bytes(8), b"")),
+        CompareTree("n2", (-16384, SLOT)),
+        TreeDigests((b"\x03" + (5).to_bytes(8) + (7).to_bytes(8), b"")),
     ),
     "count by rank": (
-        op.ListKeys(SLOT, b"", SLOT + 2, b"", 10, is_counting=True, rank=1),
-        op.KeyList((), SLOT + 2, b"", (), all_counts=(0, 300)),
+        ListKeys(SLOT, b"", SLOT + 2, b"", 10, is_counting=True, rank=1),
+        KeyList((), SLOT + 2, b"", (), all_counts=(0, 300)),
     ),
     "posts": (
-        op.PassPublications("n1", "n1/17", 5, 250, ((0, b"news", b"text"), (3, b"", b""))),
-        op.Receivers((2, 0), False),
+        PassPublications("n1", "n1/17", 5, 250, ((0, b"news", b"text"), (3, b"", b""))),
+        Receivers((2, 0), False),
     ),
-    "streams": (op.AskStreams(), op.Streams((("n1/17", 6, 40),), ("n3",))),
-    "subscribers": (op.CountSubscribers(0, b"n*", ()), op.SubscriberCounts(msgpack.packb({b"news": 2}))),
-    "recall": (op.Recall(KEY, BALLOT, (VERSION,)), op.Recalled(VERSION_ZERO, b"", (VERSION,))),
+    "streams": (AskStreams(), Streams((("n1/17", 6, 40),), ("n3",))),
+    "subscribers": (CountSubscribers(0, b"n*", ()), SubscriberCounts(msgpack.packb({b"news": 2}))),
+    "recall": (Recall(KEY, BALLOT, (VERSION,)), Recalled(VERSION_ZERO, b"", (VERSION,))),
     "vouch": (
-        op.CheckSavedKeys((KEY, DatabaseKey(15, KEY)), VERSION + BALLOT, "5f0e3a1c9b7d2468"),
-        op.KeyStatements(b"\1\3"),
+        CheckSavedKeys((KEY, DatabaseKey(15, KEY)), VERSION + BALLOT, "5f0e3a1c9b7d2468"),
+        KeyStatements(b"\1\3"),
     ),
-    "write guess": (op.FastAcceptRecord(KEY, RECORD, b"", VERSION), op.Refusal(Status.OTHER_BASE)),
-    "read with an ending": (op.ReadRecord(KEY), op.FoundRecord(None, True, VERSION + eviction_removal(NOW_MS))),
+    "write guess": (FastAcceptRecord(KEY, RECORD, b"", VERSION), Refusal(Status.OTHER_BASE)),
+    "read with an ending": (ReadRecord(KEY), FoundRecord(None, True, VERSION + eviction_removal(NOW_MS))),
     "explain with an ending": (
-        op.Explain(KEY),
-        op.KeyState("ghost", VERSION, 0, True, True, (), mark=VERSION + eviction_removal(NOW_MS)),
+        Explain(KEY),
+        KeyState("ghost", VERSION, 0, True, True, (), mark=VERSION + eviction_removal(NOW_MS)),
     ),
     "write of a deletion": (
-        op.WriteRecord(KEY, pack_record(BALLOT, DELETION, tombstone=True)),
-        op.Refusal(Status.NO_BODY),
+        WriteRecord(KEY, pack_record(BALLOT, DELETION, tombstone=True)),
+        Refusal(Status.NO_BODY),
     ),
-    "farewell": (op.Farewell("n1", "n1/17", (("n1/17", 6, 40), ("n2/9", 1, 2500))), op.Done()),
-    "readiness": (op.ReportReadiness("n1", NOW_MS, is_ready=True), op.Done()),
+    "farewell": (Farewell("n1", "n1/17", (("n1/17", 6, 40), ("n2/9", 1, 2500))), Done()),
+    "readiness": (ReportReadiness("n1", NOW_MS, is_ready=True), Done()),
     "inspect": (
-        op.Inspect(15, (KEY,), wants_preview=True),
-        op.Inspected(
-            (op.KeyFacts(VERSION, True, ValueFacts("set", 9, EXPIRY_MS, Preview(2, (PreviewText(b"a", 300),)))),)
-        ),
+        Inspect(15, (KEY,), wants_preview=True),
+        Inspected((KeyFacts(VERSION, True, ValueFacts("set", 9, EXPIRY_MS, Preview(2, (PreviewText(b"a", 300),)))),)),
     ),
     "write of a cut": (
-        op.WriteRecord(KEY, pack_record(BALLOT, CUT, extensions=head_extensions(ValueType.ZSET))),
-        op.Refusal(Status.NO_BODY),
+        WriteRecord(KEY, pack_record(BALLOT, CUT, extensions=head_extensions(ValueType.ZSET))),
+        Refusal(Status.NO_BODY),
     ),
     "update with extra time": (
-        op.ForwardUpdate(KEY, "commands", (), msgpack.packb([[b"del", KEY]]), b"", None, 0, None, 1500, b"", 30_000),
-        op.UpdateOutcome("overloaded", TAKES_LONG, None, b"", False, 0, 0, (), b""),
+        ForwardUpdate(KEY, "commands", (), msgpack.packb([[b"del", KEY]]), b"", None, 0, None, 1500, b"", 30_000),
+        UpdateOutcome("overloaded", TAKES_LONG, None, b"", False, 0, 0, (), b""),
     ),
     "lend": (
-        op.ForwardUpdate(KEY, "commands", (), msgpack.packb([[LEND], [b"del", KEY]]), b"", None, 0, None, 1500),
-        op.UpdateOutcome(
-            "", "", None, VERSION, True, 2, 3, (), pack_reply([lend(Draft(UnpackedEntry(b"v"), 0, 1)), 1])
-        ),
+        ForwardUpdate(KEY, "commands", (), msgpack.packb([[LEND], [b"del", KEY]]), b"", None, 0, None, 1500),
+        UpdateOutcome("", "", None, VERSION, True, 2, 3, (), pack_reply([lend(Draft(UnpackedEntry(b"v"), 0, 1)), 1])),
     ),
-    "read body of a busy owner": (op.ReadBody(KEY, HEAD, b"\x90", 5, 0, "n1"), op.Refusal(Status.BUSY)),
-    "read body in a queue": (op.ReadBody(KEY, HEAD, b"\x90", 5, 0, "n1", 8), op.BodyReplies(b"\x90")),
-    "await parts": (op.AwaitParts("n1", (8).to_bytes(8), 9), op.QueuedParts((8).to_bytes(8))),
-    "busy": (op.AskBusy(), op.BusyReport(is_busy=True)),
+    "read body of a busy owner": (ReadBody(KEY, HEAD, b"\x90", 5, 0, "n1"), Refusal(Status.BUSY)),
+    "read body in a queue": (ReadBody(KEY, HEAD, b"\x90", 5, 0, "n1", 8), BodyReplies(b"\x90")),
+    "await parts": (AwaitParts("n1", (8).to_bytes(8), 9), QueuedParts((8).to_bytes(8))),
+    "busy": (AskBusy(), BusyReport(is_busy=True)),
     "update without room": (
-        op.ForwardUpdate(KEY, "commands", (), msgpack.packb([[b"getdel", KEY]]), b"", None, 0, None, 1500, b"", 0, 512),
-        op.UpdateOutcome("", "", None, b"", False, 2, 3, (), pack_reply(Error("ERR no room")), missing_bytes=9000),
+        ForwardUpdate(KEY, "commands", (), msgpack.packb([[b"getdel", KEY]]), b"", None, 0, None, 1500, b"", 0, 512),
+        UpdateOutcome("", "", None, b"", False, 2, 3, (), pack_reply(Error("ERR no room")), missing_bytes=9000),
     ),
-    "maps in use": (op.ReportSlotMap("n1", bytes(range(20)), ((bytes(20), 7), (b"", 3000)), 4000), op.Done()),
+    "maps in use": (ReportSlotMap("n1", bytes(range(20)), ((bytes(20), 7), (b"", 3000)), 4000), Done()),
     "script with a refusal": (
-        op.ForwardUpdate(KEY, "commands", (), msgpack.packb([[b"eval", b"", b"0"]]), b"", None, 0, None, 1500),
-        op.UpdateOutcome(
+        ForwardUpdate(KEY, "commands", (), msgpack.packb([[b"eval", b"", b"0"]]), b"", None, 0, None, 1500),
+        UpdateOutcome(
             "", "", None, b"", False, 2, 3, (), b"\x91\x01", unused=pack_reply([Error("ERR no", "unsupported")])
         ),
     ),
     "update that takes long": (
-        op.ForwardUpdate(KEY, "commands", (), msgpack.packb([[b"del", KEY]]), b"", None, 0, None, 1500),
-        op.UpdateOutcome("overloaded", "in any words", None, b"", False, 0, 0, (), signal=1),
+        ForwardUpdate(KEY, "commands", (), msgpack.packb([[b"del", KEY]]), b"", None, 0, None, 1500),
+        UpdateOutcome("overloaded", "in any words", None, b"", False, 0, 0, (), signal=1),
     ),
     "changes": (
-        op.AskChanges(1_700_000_000_000, 7),
-        op.Changes(1_700_000_000_000, 8, VERSION + b"\x88\x03" + KEY, False, True, bytes(range(16)), True, 3, False),
+        AskChanges(1_700_000_000_000, 7),
+        Changes(1_700_000_000_000, 8, VERSION + b"\x88\x03" + KEY, False, True, bytes(range(16)), True, 3, False),
     ),
     "tracked update": (
-        op.ForwardUpdate(KEY, "commands", (), msgpack.packb([[b"get", KEY]]), b"", None, 0, None, 900, is_tracked=True),
-        op.UpdateOutcome("", "", None, b"", False, 2, 3, (), pack_reply([None]), reads=1, seen=VERSION + b"\x01"),
+        ForwardUpdate(KEY, "commands", (), msgpack.packb([[b"get", KEY]]), b"", None, 0, None, 900, is_tracked=True),
+        UpdateOutcome("", "", None, b"", False, 2, 3, (), pack_reply([None]), reads=1, seen=VERSION + b"\x01"),
     ),
     "ranges with grades": (
-        op.PullRanges(SLOT.to_bytes(8) + bytes(12), b"", has_room=True, lists_all=False, wants_completeness=True),
-        op.RangePage(
+        PullRanges(SLOT.to_bytes(8) + bytes(12), b"", has_room=True, lists_all=False, wants_completeness=True),
+        RangePage(
             b"", 6, bytes(16), b"", False, bytes([EMPTY, PARTIAL, SAVED, LACKS_VALUES, WAS_COMPLETE, COMPLETE]), LOSS
         ),
     ),
-    "loss reports": (op.LossReports(LOSS), op.LossReports(b"")),
+    "loss reports": (LossReports(LOSS), LossReports(b"")),
     "offer of a confirmation": (
-        op.ForwardUpdate(
+        ForwardUpdate(
             b"k", "confirm", (), b"", b"", None, 0, None, 9, VERSION, forward_id=FORWARD_ID, witnesses=("n2",)
         ),
-        op.UpdateOutcome("unavailable", "refused", None, b"", False, 0, 0, (), signal=Signal.FENCED.value),
+        UpdateOutcome("unavailable", "refused", None, b"", False, 0, 0, (), signal=Signal.FENCED.value),
     ),
     "accept": (
-        op.AcceptWithReceipts(b"k", VERSION + b"\0v", b"", b"", ACCEPTED),
-        op.Written(True, True, VERSION, NOW_MS),
+        AcceptWithReceipts(b"k", VERSION + b"\0v", b"", b"", ACCEPTED),
+        Written(True, True, VERSION, NOW_MS),
     ),
     "fenced fast accept": (
-        op.AcceptWithReceipts(b"k", VERSION + b"\0v", VERSION, bytes(16), ACCEPTED),
-        op.Refusal(Status.FENCED, (FORWARD_ID,)),
+        AcceptWithReceipts(b"k", VERSION + b"\0v", VERSION, bytes(16), ACCEPTED),
+        Refusal(Status.FENCED, (FORWARD_ID,)),
     ),
-    "abstention": (op.ReadVersion(b"k", VERSION), op.Refusal(Status.ABSTAINS)),
-    "fence": (op.Fence(FORWARD_ID), op.FenceReply(is_fenced=True)),
-    "receipt": (op.Fence(FORWARD_ID), op.FenceReply(RECEIPT, VERSION, bytes(range(16)))),
+    "abstention": (ReadVersion(b"k", VERSION), Refusal(Status.ABSTAINS)),
+    "fence": (Fence(FORWARD_ID), FenceReply(is_fenced=True)),
+    "receipt": (Fence(FORWARD_ID), FenceReply(RECEIPT, VERSION, bytes(range(16)))),
     "change of a long key": (
-        op.AskChanges(1_700_000_000_000, 7),
-        op.Changes(1_700_000_000_000, 8, LONG_LINE, False, True, bytes(range(16)), True, 3, False),
+        AskChanges(1_700_000_000_000, 7),
+        Changes(1_700_000_000_000, 8, LONG_LINE, False, True, bytes(range(16)), True, 3, False),
     ),
     "list with all copies": (
-        op.ListKeys(SLOT, b"", SLOT + 1, b"", 10, rank=1),
-        op.KeyList((), SLOT + 1, b"", (), has_all_copies=True),
+        ListKeys(SLOT, b"", SLOT + 1, b"", 10, rank=1),
+        KeyList((), SLOT + 1, b"", (), has_all_copies=True),
     ),
-    "forgotten": (op.AskForgotten(NOW_MS, awaits_sync=True, isolation="pause"), op.ForgottenSlots(b"\5\0")),
-    "check keys": (op.CheckKeys((KEY, DatabaseKey(15, KEY)), VERSION + BALLOT), op.KeyStatements(b"\1\2")),
-    "check keys since a time": (op.CheckKeys((KEY,), VERSION, NOW_MS), op.KeyStatements(b"\4")),
+    "forgotten": (AskForgotten(NOW_MS, awaits_sync=True, isolation="pause"), ForgottenSlots(b"\5\0")),
+    "check keys": (CheckKeys((KEY, DatabaseKey(15, KEY)), VERSION + BALLOT), KeyStatements(b"\1\2")),
+    "check keys since a time": (CheckKeys((KEY,), VERSION, NOW_MS), KeyStatements(b"\4")),
     "list with a group": (
-        op.ListKeys(SLOT, b"", SLOT + 1, b"", 10, 16, rank=1),
-        op.KeyList(((b"{t}", VERSION, False),), SLOT + 1, b"", (), groups=((b"{t}", (b"{t}a", b"b{t}")),)),
+        ListKeys(SLOT, b"", SLOT + 1, b"", 10, 16, rank=1),
+        KeyList(((b"{t}", VERSION, False),), SLOT + 1, b"", (), groups=((b"{t}", (b"{t}a", b"b{t}")),)),
     ),
     "restore with a content type": (
-        op.ForwardUpdate(KEY, "commands", (), msgpack.packb([TYPED]), b"", None, 0, None, 1500),
-        op.UpdateOutcome("", "", None, VERSION, False, 2, 3, (), pack_reply(["OK"])),
+        ForwardUpdate(KEY, "commands", (), msgpack.packb([TYPED]), b"", None, 0, None, 1500),
+        UpdateOutcome("", "", None, VERSION, False, 2, 3, (), pack_reply(["OK"])),
     ),
-    "forgotten with reports": (op.AskForgotten(5, True, "pause"), op.ForgottenSlots(b"", LOSS)),
+    "forgotten with reports": (AskForgotten(5, True, "pause"), ForgottenSlots(b"", LOSS)),
     "ranges with spreads": (
-        op.PullRanges(SLOT.to_bytes(8) + bytes(12), b"", has_room=True, lists_all=False, wants_completeness=True),
-        op.RangePage(
+        PullRanges(SLOT.to_bytes(8) + bytes(12), b"", has_room=True, lists_all=False, wants_completeness=True),
+        RangePage(
             b"", 2, bytes(16), b"", False, bytes([pack_completeness(COMPLETE, 3), pack_completeness(SAVED, 7)]), LOSS
         ),
     ),
-    "sample with TTLs": (op.SampleKeys(0, b"", 0, ("n1",), 256), op.Sampled(7, 2, (PrefixSum(b"ey:", 5, 900, 300),))),
+    "sample with TTLs": (SampleKeys(0, b"", 0, ("n1",), 256), Sampled(7, 2, (PrefixSum(b"ey:", 5, 900, 300),))),
     "null array": (
-        op.ForwardUpdate(KEY, "commands", (), msgpack.packb(POPS), b"", None, 0, None, 1500),
-        op.UpdateOutcome("", "", None, VERSION, False, 2, 3, (), pack_reply([NULL_ARRAY, [0, 1.5]])),
+        ForwardUpdate(KEY, "commands", (), msgpack.packb(POPS), b"", None, 0, None, 1500),
+        UpdateOutcome("", "", None, VERSION, False, 2, 3, (), pack_reply([NULL_ARRAY, [0, 1.5]])),
     ),
     # Cluster version 11.
-    "read of a verified value": (op.ReadRecord(KEY), op.FoundRecord(RECORD, True, VERIFIED)),
-    "read of a forgotten key": (op.ReadRecord(KEY), op.FoundRecord(None, True, VERSION_ZERO + FORGOTTEN)),
+    "read of a verified value": (ReadRecord(KEY), FoundRecord(RECORD, True, VERIFIED)),
+    "read of a forgotten key": (ReadRecord(KEY), FoundRecord(None, True, VERSION_ZERO + FORGOTTEN)),
     "read of a forgotten key with an ending": (
-        op.ReadVersion(KEY),
-        op.FoundRecord(b"", True, VERSION + eviction_removal(NOW_MS) + FORGOTTEN),
+        ReadVersion(KEY),
+        FoundRecord(b"", True, VERSION + eviction_removal(NOW_MS) + FORGOTTEN),
     ),
-    "repair of a verified value": (op.RepairRecord(KEY, RECORD, verified=VERIFIED), op.Repaired(has_changed=True)),
+    "repair of a verified value": (RepairRecord(KEY, RECORD, verified=VERIFIED), Repaired(has_changed=True)),
     "ranges with states": (
-        op.PullRanges(SLOT.to_bytes(8) + bytes(12), b"", has_room=True, lists_all=False, close=CLOSED),
-        op.RangePage(b"", 1, RING, states=STATES),
+        PullRanges(SLOT.to_bytes(8) + bytes(12), b"", has_room=True, lists_all=False, close=CLOSED),
+        RangePage(b"", 1, RING, states=STATES),
     ),
-    "fetch with states": (op.Fetch((KEY,)), op.FetchPage(((KEY, RECORD),), 1, (0,), STATES)),
-    "restore with states": (op.RestoreCopies(((KEY, RECORD),), STATES), op.Done()),
+    "fetch with states": (Fetch((KEY,)), FetchPage(((KEY, RECORD),), 1, (0,), STATES)),
+    "restore with states": (RestoreCopies(((KEY, RECORD),), STATES), Done()),
     "confirm": (
-        op.ConfirmValues((KEY, DatabaseKey(15, KEY), b"a", b"b"), VERSION * 3 + BALLOT, CLOSED),
-        op.Confirmations(bytes([NO_VALUE, OLDER_VALUE, SAME_VALUE, NEWER_VERSION]), STATES),
+        ConfirmValues((KEY, DatabaseKey(15, KEY), b"a", b"b"), VERSION * 3 + BALLOT, CLOSED),
+        Confirmations(bytes([NO_VALUE, OLDER_VALUE, SAME_VALUE, NEWER_VERSION]), STATES),
     ),
     "compare tree and close": (
-        op.CompareTree("n2", (-16384,), CLOSED),
-        op.TreeDigests((b"",), CLOSED, VERSION, FORGOTTEN, RING, NOW_MS),
+        CompareTree("n2", (-16384,), CLOSED),
+        TreeDigests((b"",), CLOSED, VERSION, FORGOTTEN, RING, NOW_MS),
     ),
     "list with states": (
-        op.ListKeys(SLOT, b"", SLOT + 1, b"", 10, rank=1),
-        op.KeyList((), SLOT + 1, b"", (), has_all_copies=True, states=STATES, newest_ghost=VERSION),
+        ListKeys(SLOT, b"", SLOT + 1, b"", 10, rank=1),
+        KeyList((), SLOT + 1, b"", (), has_all_copies=True, states=STATES, newest_ghost=VERSION),
     ),
-    "inspect with states": (op.Inspect(0, (KEY,), wants_preview=False), op.Inspected((None,), STATES)),
+    "inspect with states": (Inspect(0, (KEY,), wants_preview=False), Inspected((None,), STATES)),
     "loss reports with a time of last hearing": (
-        op.LossReports(pack_reports([LossReport(NOW_MS, NOW_MS + 5, ("n2",), 0b110, 0b10, 0, NOW_MS - 4000)])),
-        op.LossReports(b""),
+        LossReports(pack_reports([LossReport(NOW_MS, NOW_MS + 5, ("n2",), 0b110, 0b10, 0, NOW_MS - 4000)])),
+        LossReports(b""),
     ),
     "difference": (
-        op.AcceptDifference(KEY, difference_of(LONG_RECORD, GROWN_RECORD), VERSION, bytes(16), ACCEPTED),
-        op.Refusal(Status.NO_BASE),
+        AcceptDifference(KEY, difference_of(LONG_RECORD, GROWN_RECORD), VERSION, bytes(16), ACCEPTED),
+        Refusal(Status.NO_BASE),
     ),
     "many keys": (
-        op.ReadKeys((KEY, DatabaseKey(15, KEY), b"absent", b"left out"), 1),
-        op.FoundKeys((RECORD, VERSION, b"", b""), (VERIFIED, VERIFIED, VERSION_ZERO + FORGOTTEN, b"")),
+        ReadKeys((KEY, DatabaseKey(15, KEY), b"absent", b"left out"), 1),
+        FoundKeys((RECORD, VERSION, b"", b""), (VERIFIED, VERIFIED, VERSION_ZERO + FORGOTTEN, b"")),
     ),
     "replies with a stub": (
-        op.ReadReplies(KEY, msgpack.packb([[b"llen", KEY]]), 5),
-        op.FoundReplies(STUB + pack_reply([100]), True, VERIFIED, 2),
+        ReadReplies(KEY, msgpack.packb([[b"llen", KEY]]), 5),
+        FoundReplies(STUB + pack_reply([100]), True, VERIFIED, 2),
     ),
 }
 NO_LONGER_SENT = {"script with a refusal"}
@@ -353,9 +443,9 @@ def frames_of(name: str) -> list:
     return [decode_frame(bytes.fromhex(text)[LENGTH_BYTES:]) for text in GOLDEN[name]]
 
 
-def encoded(request: op.Message, reply: op.Message | op.Refusal) -> list[str]:
-    operation, arguments = op.call_of(request)
-    answer = reply if isinstance(reply, op.Refusal) else (op.OK, reply.encode())
+def encoded(request: Message, reply: Message | Refusal) -> list[str]:
+    operation, arguments = call_of(request)
+    answer = reply if isinstance(reply, Refusal) else (OK, reply.encode())
     return [encode_request(7, operation, bytes(range(16)), 2000, arguments).hex(), encode_reply(7, *answer).hex()]
 
 
@@ -363,28 +453,28 @@ def encoded(request: op.Message, reply: op.Message | op.Refusal) -> list[str]:
 def test_golden_bytes_are_read_and_are_what_this_release_sends(name):
     assert name in NO_LONGER_SENT or encoded(*CASES[name]) == GOLDEN.get(name)
     request, reply = frames_of(name)
-    spec = op.OPERATIONS[request.operation]
+    spec = OPERATIONS[request.operation]
     assert spec.request.decode(request.arguments) == CASES[name][0]
-    assert op.decode_answer(reply.status, reply.payload, spec.reply) == CASES[name][1]
+    assert decode_answer(reply.status, reply.payload, spec.reply) == CASES[name][1]
 
 
 def test_each_operation_has_golden_bytes():
-    assert {spec.request for spec in op.OPERATIONS.values()} == {type(request) for request, _ in CASES.values()}
+    assert {spec.request for spec in OPERATIONS.values()} == {type(request) for request, _ in CASES.values()}
 
 
 def test_the_numbers_of_retired_operations_have_no_new_meaning():
-    assert op.OPERATIONS.keys().isdisjoint({5, 15})
+    assert OPERATIONS.keys().isdisjoint({5, 15})
 
 
 def test_a_sum_of_a_sample_may_grow():
-    assert op.Sampled.decode((7, 2, ((b"ey:", 5, 900, 300, b"later"),))).sums == (PrefixSum(b"ey:", 5, 900, 300),)
+    assert Sampled.decode((7, 2, ((b"ey:", 5, 900, 300, b"later"),))).sums == (PrefixSum(b"ey:", 5, 900, 300),)
 
 
 def test_fields_of_a_later_release_are_skipped():
-    for message in [message for pair in CASES.values() for message in pair if isinstance(message, op.Message)]:
+    for message in [message for pair in CASES.values() for message in pair if isinstance(message, Message)]:
         if not isinstance(message, op._ListMessage):
             fields = [getattr(message, name) for name in message.__struct_fields__]
-            grown = decode_frame(encode_reply(7, op.OK, (*fields, b"later", {"also": 1}))[LENGTH_BYTES:])
+            grown = decode_frame(encode_reply(7, OK, (*fields, b"later", {"also": 1}))[LENGTH_BYTES:])
             assert type(message).decode(grown.payload) == message
 
 

@@ -47,7 +47,8 @@ from zephyr.protocol.identity import ClusterIdentity
 from zephyr.protocol.keyring import Keyring
 from zephyr.protocol.limits import RING_RECORD_BYTES_MAX
 from zephyr.protocol.model import CLUSTER_VERSION_MAX, RING_VERSION_BYTES, Member, UpdateRequest
-from zephyr.protocol.operations import OPERATIONS, ForwardUpdate, UpdateOutcome
+from zephyr.protocol.operations.table import OPERATIONS
+from zephyr.protocol.operations.updates import ForwardUpdate, UpdateOutcome
 from zephyr.protocol.slot_states import SlotState, pack_states, unpack_states
 from zephyr.protocol.tokens import parse_tokens
 from zephyr.redis.replies import Error, pack_reply

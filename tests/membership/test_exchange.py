@@ -6,7 +6,7 @@ from zephyr.membership.exchange import CALL_TIMEOUT_S, CALLS_MAX, RingRecordExch
 from zephyr.protocol.calls import Calls
 from zephyr.protocol.events import PeerAnswered
 from zephyr.protocol.model import NO_RING, Instant
-from zephyr.protocol.operations import RingText
+from zephyr.protocol.operations.cluster import RingText
 from zephyr.protocol.peer import Operation, Status
 from zephyr.ring.record import Place, ReplicationConfig, first_record
 

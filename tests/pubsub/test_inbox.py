@@ -4,7 +4,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from zephyr.protocol.operations import PassPublications
+from zephyr.protocol.operations.pubsub import PassPublications
 from zephyr.protocol.pubsub import CHANNEL
 from zephyr.pubsub.inbox import Inbox
 

@@ -2,7 +2,7 @@
 
 from unittest.mock import Mock
 
-from zephyr.protocol.operations import Farewell
+from zephyr.protocol.operations.pubsub import Farewell
 from zephyr.pubsub.shutdown import PubSubShutdown
 
 

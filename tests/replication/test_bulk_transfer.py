@@ -11,7 +11,8 @@ from zephyr.protocol.events import PeerAnswered, SendPeer
 from zephyr.protocol.keys import DatabaseKey
 from zephyr.protocol.limits import PAGE_BYTES_MAX, PAGE_KEYS_MAX, PAGE_RANGES_MAX
 from zephyr.protocol.model import FlushMark
-from zephyr.protocol.operations import PullRanges, RangePage, call_of
+from zephyr.protocol.operations.repair import PullRanges, RangePage
+from zephyr.protocol.operations.table import call_of
 from zephyr.protocol.pages import GHOST, SlotPart, pack_page, unpack_page
 from zephyr.protocol.peer import Operation, Status
 from zephyr.replication.repair.range_pages import serve_ranges

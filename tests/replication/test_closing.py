@@ -5,7 +5,7 @@ import pytest
 from tests.support.replication.one_slot import IDS, KEY, OneSlot
 from tests.support.replication.replicas import StoreNode, at
 from zephyr.protocol.model import Failure, FlushMark, Instant, UpdateRequest, WriteRequest
-from zephyr.protocol.operations import RepairRecord, WriteRecord
+from zephyr.protocol.operations.single_keys import RepairRecord, WriteRecord
 from zephyr.replication.closing import INTERVAL_MAX_S, INTERVAL_MIN_S, LAG_MAX_S, LAG_MIN_S
 from zephyr.store.record import CLOCK_DRIFT_MAX_MS, VERSION_ZERO, record_version, version_after
 

@@ -7,7 +7,7 @@ from msgspec import ValidationError
 
 from tests.support.replication.replicas import StoreNode, at, ring
 from zephyr.protocol.events import PeerAnswered
-from zephyr.protocol.operations import CompareTree
+from zephyr.protocol.operations.repair import CompareTree
 from zephyr.protocol.peer import Operation, Status
 from zephyr.replication import pacing
 from zephyr.replication.closing import INTERVAL_MAX_S

@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.replication.replicas import at, build, sends
 from zephyr.protocol.model import ExplainRequest, Failure, ScanCursor, ScanRequest
-from zephyr.protocol.operations import Explain, ListKeys
+from zephyr.protocol.operations.queries import Explain, ListKeys
 from zephyr.protocol.peer import Status
 from zephyr.replication.queries.coverage import QUERIES_MAX, CoverageQueries
 from zephyr.replication.queries.explain import TIMEOUT_S, explain, serve_explain

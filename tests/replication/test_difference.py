@@ -10,7 +10,8 @@ from hypothesis import strategies as st
 from tests.support.replication.one_slot import IDS, KEY, SLOT, OneSlot
 from tests.support.replication.replicas import at
 from zephyr.protocol.model import UpdateRequest
-from zephyr.protocol.operations import AcceptDifference, Refusal
+from zephyr.protocol.operations.refusals import Refusal
+from zephyr.protocol.operations.updates import AcceptDifference
 from zephyr.protocol.peer import Status
 from zephyr.replication.paxos.difference import RECORD_BYTES_MIN, difference_of, patched
 from zephyr.store.record import HybridLogicalClock, pack_record

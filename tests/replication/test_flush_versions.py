@@ -9,7 +9,8 @@ from tests.support.contexts import node_context
 from zephyr.config import Settings
 from zephyr.protocol.events import PeerAnswered
 from zephyr.protocol.model import Failure, FlushRequest, Instant
-from zephyr.protocol.operations import OK, ClockReading
+from zephyr.protocol.operations.message import OK
+from zephyr.protocol.operations.queries import ClockReading
 from zephyr.replication.flush_versions import ASK_AGAIN_S, FlushVersions
 from zephyr.store.record import CLOCK_DRIFT_MAX_MS, version_after
 

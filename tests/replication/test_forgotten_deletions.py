@@ -5,7 +5,9 @@ from itertools import permutations
 import pytest
 
 from tests.support.replication.one_slot import IDS, KEY, OTHER_KEY, SLOT, TOMBSTONE_BYTES, OneSlot
-from zephyr.protocol.operations import FastAcceptRecord, Refusal, RepairRecord, RestoreCopies, WriteRecord
+from zephyr.protocol.operations.refusals import Refusal
+from zephyr.protocol.operations.repair import RestoreCopies
+from zephyr.protocol.operations.single_keys import FastAcceptRecord, RepairRecord, WriteRecord
 from zephyr.protocol.peer import Operation, Status
 from zephyr.store.record import VERSION_ZERO, HybridLogicalClock, pack_record, record_version
 

@@ -6,19 +6,16 @@ from tests.support.scripted_peers import FIRST_ID, LOST, SECOND_ID, ScriptedPeer
 from zephyr.chaos.explore.nodes import BEGIN_S, KEY, RING_VERSION, SLOT, News, Silence, instant
 from zephyr.protocol.limits import PAYLOAD_BYTES_MAX
 from zephyr.protocol.model import NO_RING, Failure, Outcome, UpdateRequest
-from zephyr.protocol.operations import (
-    AcceptWithReceipts,
+from zephyr.protocol.operations.refusals import Refusal
+from zephyr.protocol.operations.single_keys import (
     FastAcceptRecord,
-    Fence,
-    ForwardUpdates,
     FoundRecord,
     ReadRecord,
-    Recalled,
-    Refusal,
     RepairRecord,
     WriteRecord,
     Written,
 )
+from zephyr.protocol.operations.updates import AcceptWithReceipts, Fence, ForwardUpdates, Recalled
 from zephyr.protocol.peer import Status
 from zephyr.protocol.requests import Signal
 from zephyr.replication.paxos.confirmation import BASES_MAX, ChosenBases

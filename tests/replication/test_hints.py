@@ -11,7 +11,8 @@ from zephyr.config import Settings
 from zephyr.protocol.events import PeerAnswered
 from zephyr.protocol.limits import HINT_PAGE_CALLS_MAX, TRANSFER_BYTES_PER_S
 from zephyr.protocol.model import Instant
-from zephyr.protocol.operations import RepairRecord, call_of
+from zephyr.protocol.operations.single_keys import RepairRecord
+from zephyr.protocol.operations.table import call_of
 from zephyr.protocol.peer import Operation, Status
 from zephyr.replication import pacing
 from zephyr.replication.repair.hints import HintedHandoff

@@ -15,7 +15,9 @@ from tests.support.replication.replicas import (
 )
 from zephyr.protocol.events import PeerAnswered
 from zephyr.protocol.model import Failure, ReadRequest, UpdateRequest, WriteRequest
-from zephyr.protocol.operations import OK, RangePage, call_of
+from zephyr.protocol.operations.message import OK
+from zephyr.protocol.operations.repair import RangePage
+from zephyr.protocol.operations.table import call_of
 from zephyr.protocol.pages import SlotPart, pack_page
 from zephyr.protocol.peer import Status
 from zephyr.replication.repair.transfer import Transfer

@@ -18,7 +18,9 @@ from tests.support.replication.replicas import (
 from zephyr.protocol.events import PeerAnswered, SendPeer
 from zephyr.protocol.limits import PULL_PAGE_BYTES_MAX, PULL_PAGE_KEYS_MAX
 from zephyr.protocol.model import UNANSWERED, ReadRequest
-from zephyr.protocol.operations import Fetch, FetchPage, RepairRecord, call_of
+from zephyr.protocol.operations.repair import Fetch, FetchPage
+from zephyr.protocol.operations.single_keys import RepairRecord
+from zephyr.protocol.operations.table import call_of
 from zephyr.protocol.peer import Status
 from zephyr.redis.requests import update_for
 from zephyr.replication.large.fetcher import DENIALS_MAX

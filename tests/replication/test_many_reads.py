@@ -5,7 +5,8 @@ import pytest
 from tests.support.replication.one_slot import IDS, KEY, SLOT, OneSlot
 from zephyr.protocol.limits import READ_KEYS_MAX
 from zephyr.protocol.model import Failure, ManyReadRequest, ReadRequest
-from zephyr.protocol.operations import OK, FoundKeys
+from zephyr.protocol.operations.message import OK
+from zephyr.protocol.operations.single_keys import FoundKeys
 from zephyr.protocol.peer import Operation
 from zephyr.replication.many_reads import VALUES_BYTES_MAX
 from zephyr.store.record import record_value

@@ -7,7 +7,7 @@ from tests.support.replication.replicas import at
 from zephyr.protocol.calls import Calls
 from zephyr.protocol.events import PeerAnswered
 from zephyr.protocol.limits import TRANSFER_BYTES_PER_S
-from zephyr.protocol.operations import Fetch
+from zephyr.protocol.operations.repair import Fetch
 from zephyr.replication.pacing import PacedCaller, TransferPace
 
 

@@ -28,7 +28,7 @@ from zephyr.protocol.events import (
 from zephyr.protocol.gossip import Ack, Alive, Packet, Ping
 from zephyr.protocol.limits import PAGE_BYTES_MAX, PAGE_KEYS_MAX, PAGE_RANGES_MAX, TRANSFER_BYTES_PER_S
 from zephyr.protocol.model import CLUSTER_VERSION_MAX, RING_VERSION_BYTES, Instant, Member
-from zephyr.protocol.operations import PullRanges, RangePage
+from zephyr.protocol.operations.repair import PullRanges, RangePage
 from zephyr.protocol.pages import GHOST, SlotPart, pack_page, unpack_page
 from zephyr.protocol.peer import Operation, Status
 from zephyr.replication import pacing

@@ -15,7 +15,8 @@ from tests.support.replication.replicas import build
 from zephyr.chaos.explore.cases import Operation, parse_case
 from zephyr.chaos.explore.nodes import BEGIN_S, KEY, RING, RING_VERSION, SLOT, Memo, Shell, instant
 from zephyr.protocol.model import UNANSWERED
-from zephyr.protocol.operations import ReadRecord, Refusal
+from zephyr.protocol.operations.refusals import Refusal
+from zephyr.protocol.operations.single_keys import ReadRecord
 from zephyr.protocol.peer import Status
 from zephyr.replication.paxos.round import PaxosRound
 from zephyr.replication.paxos.transitions import TAKEOVER_TRANSITIONS, TRANSITIONS, Name, RoundState

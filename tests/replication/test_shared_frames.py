@@ -9,7 +9,7 @@ from zephyr.protocol.events import CompleteRequest, SendPeer
 from zephyr.protocol.frames import encode_reply, encode_request
 from zephyr.protocol.limits import frame_bytes_max
 from zephyr.protocol.model import Failure, Outcome, ReadRequest, WriteRequest
-from zephyr.protocol.operations import ListKeys
+from zephyr.protocol.operations.queries import ListKeys
 from zephyr.protocol.peer import Operation, Status
 from zephyr.replication.coordinator import Coordinator
 from zephyr.replication.queries.scan_part import serve_list

@@ -7,7 +7,8 @@ from tests.support.replication.one_slot import IDS, KEY, OTHER_KEY, SLOT, OneSlo
 from tests.support.replication.replicas import empty_store
 from zephyr.membership.warm_restart import StateFileValidity
 from zephyr.protocol.model import UNSENT, FlushMark
-from zephyr.protocol.operations import CompareTree, PullRanges, RepairRecord, TreeDigests
+from zephyr.protocol.operations.repair import CompareTree, PullRanges, TreeDigests
+from zephyr.protocol.operations.single_keys import RepairRecord
 from zephyr.protocol.peer import Operation, Status
 from zephyr.protocol.slot_states import IN_SYNC, RESUMED, UNTRUSTED
 from zephyr.replication.closing import LAG_MAX_S

@@ -8,7 +8,7 @@ import pytest
 from tests.support.replication.one_slot import IDS, KEY, OTHER_KEY, SLOT, OneSlot
 from tests.support.replication.replicas import StoreNode, at
 from zephyr.protocol.events import PeerAnswered
-from zephyr.protocol.operations import Confirmations, ConfirmValues
+from zephyr.protocol.operations.repair import Confirmations, ConfirmValues
 from zephyr.protocol.peer import Operation, Status
 from zephyr.protocol.slot_states import IN_SYNC, RESUMED, UNTRUSTED, SlotState, pack_states
 from zephyr.replication.repair.own_slots import OwnSlots

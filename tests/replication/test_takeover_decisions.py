@@ -8,9 +8,10 @@ import pytest
 from tests.support.scripted_peers import LOST, ScriptedPeers, ballot_at
 from zephyr.chaos.explore.cases import Operation
 from zephyr.chaos.explore.nodes import KEY, NEXT_RING_VERSION, RING_VERSION, News, Silence, instant
-from zephyr.protocol import operations
 from zephyr.protocol.model import NO_RING, Failure, Outcome, UpdateRequest
-from zephyr.protocol.operations import OK, Fence, Refusal
+from zephyr.protocol.operations.message import OK
+from zephyr.protocol.operations.refusals import Refusal
+from zephyr.protocol.operations.updates import Fence, FenceReply
 from zephyr.protocol.requests import Signal
 from zephyr.replication.jobs import refused
 from zephyr.replication.paxos.forwarded_update import REFUSED_FORWARDS_MAX
@@ -21,17 +22,17 @@ INCR = Operation(1, "n4", "incr", has_tag=False)
 BALLOT = ballot_at(0)
 ELEVEN = Outcome(record=pack_record(BALLOT, b"11"), version=BALLOT)
 REPLY = pack_outcome(ELEVEN, 1000)
-FENCED = operations.FenceReply(is_fenced=True)
-VOTE = operations.FenceReply(REPLY, BALLOT, RING_VERSION)
+FENCED = FenceReply(is_fenced=True)
+VOTE = FenceReply(REPLY, BALLOT, RING_VERSION)
 SAYINGS = {
     "fenced": FENCED,
-    "cannot tell": operations.FenceReply(),
+    "cannot tell": FenceReply(),
     "lost": LOST,
     "malformed": Refusal(OK, (7,)),
     "vote": VOTE,
-    "later vote": operations.FenceReply(REPLY, ballot_at(1), RING_VERSION),
-    "no vote": operations.FenceReply(REPLY, BALLOT, NO_RING),
-    "vote by another ring": operations.FenceReply(REPLY, BALLOT, NEXT_RING_VERSION),
+    "later vote": FenceReply(REPLY, ballot_at(1), RING_VERSION),
+    "no vote": FenceReply(REPLY, BALLOT, NO_RING),
+    "vote by another ring": FenceReply(REPLY, BALLOT, NEXT_RING_VERSION),
 }
 
 
@@ -103,7 +104,7 @@ def test_a_missing_or_malformed_reply_in_a_receipt_leaves_the_outcome_unknown(re
     peers = offering()
     peers.answer("n1", LOST)
     for witness in ("n2", "n3"):
-        peers.answer(witness, operations.FenceReply(reply, BALLOT, RING_VERSION))
+        peers.answer(witness, FenceReply(reply, BALLOT, RING_VERSION))
     assert (outcomes(peers), peers.asked) == ([("info",)], {})
 
 

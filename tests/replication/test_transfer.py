@@ -6,7 +6,8 @@ from msgspec import ValidationError
 from tests.support.replication.replicas import UNIX_MS, StoreNode, at
 from zephyr.protocol.events import PeerAnswered, SendPeer
 from zephyr.protocol.limits import PULL_PAGE_KEYS_MAX
-from zephyr.protocol.operations import PullRanges, RangePage, call_of
+from zephyr.protocol.operations.repair import PullRanges, RangePage
+from zephyr.protocol.operations.table import call_of
 from zephyr.protocol.pages import pack_page, unpack_page
 from zephyr.protocol.peer import Operation, Status
 from zephyr.replication.repair.transfer import Transfer

@@ -9,7 +9,7 @@ from tests.support.replication.peers import mark_unfit
 from tests.support.replication.replicas import at, build, key_owned_by, sends
 from zephyr.config import Settings
 from zephyr.protocol.model import Condition, Failure, Outcome, UpdateRequest
-from zephyr.protocol.operations import ForwardUpdate, UpdateOutcome
+from zephyr.protocol.operations.updates import ForwardUpdate, UpdateOutcome
 from zephyr.protocol.peer import Operation
 from zephyr.replication.paxos.queue import QUEUED_UPDATES_MAX
 from zephyr.store.entry import UnpackedEntry, unpack_entry

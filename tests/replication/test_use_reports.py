@@ -4,7 +4,8 @@ import pytest
 
 from tests.support.replication.replicas import RING_ONE, StoreNode, at, ring
 from zephyr.protocol.events import PeerAnswered
-from zephyr.protocol.operations import OK, MissingKeys
+from zephyr.protocol.operations.message import OK
+from zephyr.protocol.operations.repair import MissingKeys
 from zephyr.replication.repair.retention.use_reports import CALM_SHARE, UseReports
 from zephyr.version_10.unchecked import UncheckedValues
 

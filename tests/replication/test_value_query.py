@@ -8,7 +8,7 @@ from tests.support.replication.replicas import StoreNode, at
 from zephyr.config import SLOTS
 from zephyr.protocol.events import PeerAnswered
 from zephyr.protocol.limits import PAGE_BYTES_MAX, PAGE_KEYS_MAX
-from zephyr.protocol.operations import Confirmations, ConfirmValues
+from zephyr.protocol.operations.repair import Confirmations, ConfirmValues
 from zephyr.protocol.peer import Status
 from zephyr.replication import pacing
 from zephyr.replication.repair import value_query as query

@@ -7,7 +7,8 @@ import pytest
 from tests.support.replication.one_slot import IDS, KEY, OTHER_KEY, SLOT, OneSlot, ring_of
 from tests.support.replication.replicas import StoreNode, at
 from zephyr.protocol.model import FlushMark
-from zephyr.protocol.operations import Confirmations, ConfirmValues, RepairRecord
+from zephyr.protocol.operations.repair import Confirmations, ConfirmValues
+from zephyr.protocol.operations.single_keys import RepairRecord
 from zephyr.protocol.peer import Operation, Status
 from zephyr.protocol.slot_states import unpack_states
 from zephyr.replication.closing import LAG_MAX_S

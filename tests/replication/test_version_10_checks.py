@@ -12,9 +12,8 @@ from zephyr.protocol.calls import Services
 from zephyr.protocol.events import PeerAnswered
 from zephyr.protocol.loss_report import LossReport, slot_set, unpack_reports
 from zephyr.protocol.model import NO_RING
-from zephyr.protocol.operations import (
-    OPERATION_OF,
-    OPERATIONS,
+from zephyr.protocol.operations.refusals import Refusal, decode_answer
+from zephyr.protocol.operations.repair import (
     AskForgotten,
     CheckKeys,
     CheckSavedKeys,
@@ -22,11 +21,9 @@ from zephyr.protocol.operations import (
     Fetch,
     KeyStatements,
     RangePage,
-    ReadRecord,
-    Refusal,
-    call_of,
-    decode_answer,
 )
+from zephyr.protocol.operations.single_keys import ReadRecord
+from zephyr.protocol.operations.table import OPERATION_OF, OPERATIONS, call_of
 from zephyr.protocol.pages import SlotPart, pack_page, unpack_page
 from zephyr.protocol.peer import Operation, Status
 from zephyr.replication.loss.completeness import COMPLETE, EMPTY, LACKS_VALUES, PARTIAL

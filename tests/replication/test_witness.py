@@ -8,7 +8,9 @@ from tests.support.scripted_peers import FIRST_ID, SECOND_ID, ScriptedPeers, bal
 from zephyr.chaos.explore.cases import LARGE_STARTS
 from zephyr.chaos.explore.nodes import BEGIN_S, KEY, RING_VERSION, SETTINGS, News, instant
 from zephyr.protocol.model import NO_RING
-from zephyr.protocol.operations import AcceptWithReceipts, Fence, ReadRecord, Refusal, WriteRecord
+from zephyr.protocol.operations.refusals import Refusal
+from zephyr.protocol.operations.single_keys import ReadRecord, WriteRecord
+from zephyr.protocol.operations.updates import AcceptWithReceipts, Fence
 from zephyr.protocol.peer import Status
 from zephyr.replication.paxos.forward_ids import ID_BYTES, SERIES_AT, ForwardIds
 from zephyr.replication.paxos.queue import QUEUED_UPDATES_MAX

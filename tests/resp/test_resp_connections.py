@@ -11,7 +11,7 @@ from tests.support.short_memory import empty, fill
 from tests.support.waiting import WAIT_MAX_S, until
 from zephyr.api.admission.queues import InFlightLimit
 from zephyr.protocol.model import Failure
-from zephyr.protocol.operations import ShareScript
+from zephyr.protocol.operations.cluster import ShareScript
 from zephyr.redis.lua.interpreter import script_sha
 
 MIB = 1 << 20

@@ -17,7 +17,7 @@ from zephyr.api.resp.server_port import ServerPort
 from zephyr.api.resp.wire.packed_keys import PackedKeys
 from zephyr.config import Settings
 from zephyr.protocol.model import Instant, Member
-from zephyr.protocol.operations import ReportSlotMap
+from zephyr.protocol.operations.cluster import ReportSlotMap
 from zephyr.redis.replies import CommandError
 
 PORTS = {"a": 1, "b": 2, "c": 3}

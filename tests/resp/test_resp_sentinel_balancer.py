@@ -11,7 +11,7 @@ from zephyr.api.resp.cluster.masters import MasterCandidate
 from zephyr.api.resp.cluster.sentinel_balancer import REPEAT_S, SentinelBalancer, chosen
 from zephyr.config import Settings
 from zephyr.protocol.model import Member
-from zephyr.protocol.operations import ReportReadiness
+from zephyr.protocol.operations.cluster import ReportReadiness
 
 HOSTS = [f"10.0.0.{number}" for number in range(1, 31)]
 

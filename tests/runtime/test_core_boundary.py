@@ -14,7 +14,9 @@ from tests.support.api import http_server
 from tests.support.resp.wire import serving
 from tests.support.waiting import until
 from zephyr.errors import EXIT_FAULT
-from zephyr.protocol.operations import OK, ReadPage, call_of
+from zephyr.protocol.operations.cluster import ReadPage
+from zephyr.protocol.operations.message import OK
+from zephyr.protocol.operations.table import call_of
 from zephyr.runtime import driver, faults
 
 CHANGE_NOTHING = {"attach", "distrust_timer", "has_due", "awaits_names", "skips_own", "prefixes"}

@@ -7,7 +7,9 @@ from msgspec import convert
 from zephyr.chaos.explore.cases import parse_case
 from zephyr.chaos.explore.nodes import BEGIN_S, KEY, SLOT, Memo, Shell, instant
 from zephyr.protocol.model import UNANSWERED, UpdateRequest
-from zephyr.protocol.operations import OK, OPERATIONS, Refusal, call_of
+from zephyr.protocol.operations.message import OK
+from zephyr.protocol.operations.refusals import Refusal
+from zephyr.protocol.operations.table import OPERATIONS, call_of
 from zephyr.replication.paxos.forward_ids import ForwardIds
 from zephyr.store.record import HybridLogicalClock, record_value
 from zephyr.updates.codec import encode_update

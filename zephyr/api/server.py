@@ -17,7 +17,7 @@ from zephyr.api.listener import Listener
 from zephyr.config import Settings, format_address
 from zephyr.node.view import NodeView
 from zephyr.protocol.model import Address, Instant
-from zephyr.protocol.operations import ReadPage
+from zephyr.protocol.operations.cluster import ReadPage
 from zephyr.resources.ledger import MemoryLedger
 from zephyr.system.addresses import open_listener
 from zephyr.system.pauses import Pauses

@@ -12,7 +12,8 @@ from collections.abc import Iterable
 from zephyr.protocol.calls import Calls, OnAnswered
 from zephyr.protocol.events import Effect, PeerAnswered
 from zephyr.protocol.model import Instant, NodeId, RingVersion
-from zephyr.protocol.operations import Refusal, RingText, bad_request, reply_of
+from zephyr.protocol.operations.cluster import RingText
+from zephyr.protocol.operations.refusals import Refusal, bad_request, reply_of
 from zephyr.ring.record import NewerRecordError, RingRecord, decode_record, version_of
 
 CALL_TIMEOUT_S = 2.0

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Any
 
-from zephyr.protocol.operations import Answer
+from zephyr.protocol.operations.message import Answer
 
 
 class LateAnswer:

@@ -7,7 +7,7 @@ the calls to one peer share a frame.
 from math import inf
 
 from zephyr.protocol.events import AnswerPeer, Effect
-from zephyr.protocol.operations import OK, Message
+from zephyr.protocol.operations.message import OK, Message
 
 
 class Outbox:

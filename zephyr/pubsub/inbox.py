@@ -6,7 +6,7 @@ from typing import Final
 
 from zephyr.protocol.calls import Later
 from zephyr.protocol.model import NodeId
-from zephyr.protocol.operations import Head, PassPublications, Receivers
+from zephyr.protocol.operations.pubsub import Head, PassPublications, Receivers
 from zephyr.pubsub.deliveries import Deliveries, Delivery
 from zephyr.pubsub.peers import QUIET_S, REPORTED_S, SILENCE_S, Peers, age_ms
 from zephyr.pubsub.subscribers import Subscribers

@@ -15,7 +15,8 @@ from zephyr.config import Settings
 from zephyr.protocol.events import PeerAnswered
 from zephyr.protocol.limits import BATCH_BYTES_MAX, BATCH_CALLS_MAX, transfer_s
 from zephyr.protocol.model import Failure, Instant, NodeId, Outcome
-from zephyr.protocol.operations import Head, PassPublications, Receivers, reply_of
+from zephyr.protocol.operations.pubsub import Head, PassPublications, Receivers
+from zephyr.protocol.operations.refusals import reply_of
 from zephyr.protocol.pubsub import Publication
 from zephyr.pubsub.deliveries import Deliveries, Delivery
 from zephyr.pubsub.peers import KEPT_S, QUIET_S, REPLY_TIMEOUT_S, SPARE_S, Peers, age_ms

@@ -16,7 +16,9 @@ from zephyr.protocol.calls import Services
 from zephyr.protocol.keys import Key, is_group
 from zephyr.protocol.limits import BATCH_BYTES_MAX, READ_KEYS_MAX
 from zephyr.protocol.model import Failure, Instant, NodeId, Outcome, RingVersion, Version
-from zephyr.protocol.operations import FoundKeys, FoundRecord, Message, ReadKeys, ReadRecord, ReadVersion, Refusal
+from zephyr.protocol.operations.message import Message
+from zephyr.protocol.operations.refusals import Refusal
+from zephyr.protocol.operations.single_keys import FoundKeys, FoundRecord, ReadKeys, ReadRecord, ReadVersion
 from zephyr.protocol.peer import Operation
 from zephyr.protocol.requests import ManyReadRequest
 from zephyr.replication.agreement import is_agreed, is_ghost, read_outcome

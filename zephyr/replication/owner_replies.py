@@ -12,7 +12,8 @@ record, so a stub is never copied to a replica (`zephyr.replication.reads`).
 from typing import Final
 
 from zephyr.protocol.model import Instant, ReadRequest, RingVersion
-from zephyr.protocol.operations import FoundRecord, FoundReplies, ReadRecord, ReadReplies, Refusal
+from zephyr.protocol.operations.refusals import Refusal
+from zephyr.protocol.operations.single_keys import FoundRecord, FoundReplies, ReadRecord, ReadReplies
 from zephyr.replication.jobs import JobContext
 from zephyr.store.large.head import is_head
 from zephyr.updates.codec import decode_block

@@ -22,7 +22,7 @@ from zephyr.protocol.calls import SWEEP_PERIOD_S, Calls, OnAnswered
 from zephyr.protocol.events import Effect, PeerAnswered, SendPeer
 from zephyr.protocol.limits import transfer_s
 from zephyr.protocol.model import Instant, NodeId
-from zephyr.protocol.operations import Message
+from zephyr.protocol.operations.message import Message
 
 
 class TransferPace(NamedTuple):

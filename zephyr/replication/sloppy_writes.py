@@ -7,7 +7,9 @@ acknowledgement. Unlike in Dynamo, only a write that asks for it is sloppy, and 
 from typing import Final
 
 from zephyr.protocol.model import Failure, Instant, NodeId, WriteRequest
-from zephyr.protocol.operations import KeepHint, Message, Refusal
+from zephyr.protocol.operations.message import Message
+from zephyr.protocol.operations.refusals import Refusal
+from zephyr.protocol.operations.single_keys import KeepHint
 from zephyr.replication.jobs import FAILURES
 from zephyr.replication.paxos.dispatch import UpdateDispatcher
 from zephyr.replication.placement import ReplicaPlacement

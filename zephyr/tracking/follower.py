@@ -13,7 +13,8 @@ from typing import Final, TypeAlias
 from zephyr.protocol.events import PeerAnswered
 from zephyr.protocol.keys import Key
 from zephyr.protocol.model import NO_RING, Instant, Version
-from zephyr.protocol.operations import AskChanges, Changes, reply_of
+from zephyr.protocol.operations.refusals import reply_of
+from zephyr.protocol.operations.tracking import AskChanges, Changes
 from zephyr.replication.jobs import JobContext
 from zephyr.resources.scheduler import WorkClass, Worker
 from zephyr.ring.transition import AnyRing

@@ -4,7 +4,7 @@ from math import inf
 from typing import Final
 
 from zephyr.protocol.model import Instant, RingVersion
-from zephyr.protocol.operations import AskChanges, Changes
+from zephyr.protocol.operations.tracking import AskChanges, Changes
 from zephyr.replication.jobs import JobContext
 from zephyr.tracking.feeds import SILENCE_S
 

@@ -9,7 +9,7 @@ from zephyr.config import KEY_BYTES_MAX
 from zephyr.protocol.keys import Key
 from zephyr.protocol.limits import BATCH_BYTES_MAX, FRAME_OVERHEAD_BYTES
 from zephyr.protocol.model import Condition, Failure, Outcome, UpdateRequest
-from zephyr.protocol.operations import CONDITIONS_MAX, VERSIONS_MAX, ForwardUpdate, UpdateOutcome
+from zephyr.protocol.operations.updates import CONDITIONS_MAX, VERSIONS_MAX, ForwardUpdate, UpdateOutcome
 from zephyr.protocol.requests import NO_SIGNAL, Signal
 from zephyr.redis.blocks import BRIEF_REPLY_BYTES_MAX, Block, has_brief_replies
 from zephyr.redis.dumps import lends, reference_in

@@ -14,7 +14,8 @@ from zephyr.config import SLOTS
 from zephyr.protocol.calls import Services
 from zephyr.protocol.loss_report import ALL_SLOTS, as_bits, pack_reports, slot_set
 from zephyr.protocol.model import NO_RING, Instant, RingVersion
-from zephyr.protocol.operations import AskForgotten, CheckKeys, CheckSavedKeys, ForgottenSlots, KeyStatements, Refusal
+from zephyr.protocol.operations.refusals import Refusal
+from zephyr.protocol.operations.repair import AskForgotten, CheckKeys, CheckSavedKeys, ForgottenSlots, KeyStatements
 from zephyr.protocol.peer import Status
 from zephyr.replication.repair.rebalancing import Rebalancing
 from zephyr.replication.repair.value_query import asked_values

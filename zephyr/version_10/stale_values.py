@@ -24,7 +24,9 @@ from zephyr.config import SLOTS
 from zephyr.protocol.events import Effect
 from zephyr.protocol.keys import Key
 from zephyr.protocol.model import Instant, NodeId, Version
-from zephyr.protocol.operations import CheckKeys, CheckSavedKeys, Fields, KeyStatements, Message, RangePage, Refusal
+from zephyr.protocol.operations.message import Fields, Message
+from zephyr.protocol.operations.refusals import Refusal
+from zephyr.protocol.operations.repair import CheckKeys, CheckSavedKeys, KeyStatements, RangePage
 from zephyr.protocol.pages import SlotPart, pack_page, unpack_page
 from zephyr.protocol.peer import Status
 from zephyr.replication.loss.completeness import LACKS_VALUES, PARTIAL

@@ -7,7 +7,8 @@ from tests.support.simulation.replication import owners_of
 from tests.support.simulation.restarts import saving_cluster, start_and_sync, stop_and_save
 from tests.support.simulation.updates import KEY
 from zephyr.protocol.model import Failure, ReadRequest
-from zephyr.protocol.operations import OK, RepairRecord, WriteRecord
+from zephyr.protocol.operations.message import OK
+from zephyr.protocol.operations.single_keys import RepairRecord, WriteRecord
 from zephyr.protocol.peer import Operation, Status
 from zephyr.redis.dumps import reference_to
 from zephyr.replication.large.fetcher import STALLED_MAX_S

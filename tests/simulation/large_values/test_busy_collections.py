@@ -8,7 +8,8 @@ from tests.support.simulation.large_hash import LargeHashClient, block, held, hs
 from tests.support.simulation.replication import owners_of
 from tests.support.simulation.updates import KEY
 from zephyr.protocol.model import ReadRequest
-from zephyr.protocol.operations import Batch, WriteRecord, call_of
+from zephyr.protocol.operations.single_keys import Batch, WriteRecord
+from zephyr.protocol.operations.table import call_of
 from zephyr.protocol.peer import Operation
 from zephyr.redis.dumps import reference_to
 from zephyr.redis.types import pruning

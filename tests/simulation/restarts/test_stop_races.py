@@ -15,7 +15,7 @@ from tests.support.simulation.restarts import (
     write,
 )
 from zephyr.protocol.events import LeaveRequested, PeerConnected, SendPeer, StopRequested, TransactKey
-from zephyr.protocol.operations import RingText
+from zephyr.protocol.operations.cluster import RingText
 
 KEYS = [b"key-%d" % number for number in range(30)]
 DELAY_S = 1.0

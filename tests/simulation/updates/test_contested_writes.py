@@ -10,7 +10,7 @@ from tests.support.simulation.directed import hold_calls, hold_ring_changes
 from tests.support.simulation.replication import owners_of
 from tests.support.simulation.updates import KEY, KeyClient, block, increment
 from zephyr.protocol.model import FlushRequest, ReadRequest, WriteRequest
-from zephyr.protocol.operations import ReadRecord
+from zephyr.protocol.operations.single_keys import ReadRecord
 from zephyr.protocol.peer import Operation
 from zephyr.replication import reads
 from zephyr.replication.history import GENERATION_VERSIONS_MAX, AcceptedVersions, RecentVersions, WriteHistory

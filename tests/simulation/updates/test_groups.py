@@ -13,12 +13,9 @@ from zephyr.protocol.model import (
     UpdateRequest,
     WriteRequest,
 )
-from zephyr.protocol.operations import (
-    OPERATION_OF,
-    ForwardUpdate,
-    ForwardUpdates,
-    WriteRecord,
-)
+from zephyr.protocol.operations.single_keys import WriteRecord
+from zephyr.protocol.operations.table import OPERATION_OF
+from zephyr.protocol.operations.updates import ForwardUpdate, ForwardUpdates
 from zephyr.redis.blocks import BRIEF_REPLY_BYTES_MAX
 from zephyr.redis.requests import replies_for, request_for
 from zephyr.replication import jobs

@@ -5,7 +5,7 @@ import pytest
 from tests.support.simulation.replication import hint_count, owners_of, stored_value
 from tests.support.simulation.updates import KEY, KeyClient, increment
 from zephyr.protocol.model import Condition, Failure, WriteRequest
-from zephyr.protocol.operations import BATCHED
+from zephyr.protocol.operations.table import BATCHED
 from zephyr.protocol.peer import Operation
 from zephyr.replication.paxos.abstention import CONTENDED_S
 from zephyr.ring.slots import key_slot

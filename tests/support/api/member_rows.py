@@ -16,7 +16,8 @@ from zephyr.documents.info import Info
 from zephyr.documents.views import Views
 from zephyr.node import Node
 from zephyr.protocol.model import Member, MemberView
-from zephyr.protocol.operations import PageText, Refusal, bad_request
+from zephyr.protocol.operations.cluster import PageText
+from zephyr.protocol.operations.refusals import Refusal, bad_request
 from zephyr.resources.ledger import MemoryLedger
 
 

@@ -19,7 +19,9 @@ from zephyr.node.saved_state import SavedState
 from zephyr.protocol.calls import Later, Services
 from zephyr.protocol.events import AnswerPeer, CompleteQuery, CompleteRequest, Departure, PeerAnswered, SendPeer
 from zephyr.protocol.model import CLUSTER_VERSION_MAX, UNSENT, ManyReadRequest, Outcome, QueryRequest, ReadRequest
-from zephyr.protocol.operations import OPERATION_OF, OPERATIONS, WriteRecord, call_of, decode_answer
+from zephyr.protocol.operations.refusals import decode_answer
+from zephyr.protocol.operations.single_keys import WriteRecord
+from zephyr.protocol.operations.table import OPERATION_OF, OPERATIONS, call_of
 from zephyr.protocol.peer import Operation
 from zephyr.replication.coordinator import Coordinator
 from zephyr.replication.replica import Replica

@@ -21,7 +21,7 @@ from zephyr.protocol.frames import FrameDecoder, encode_hello, encode_reply, enc
 from zephyr.protocol.identity import ClusterIdentity
 from zephyr.protocol.limits import frame_bytes_max
 from zephyr.protocol.model import PROTOCOL_MAX, PROTOCOL_MIN, Address, Member, NodeId
-from zephyr.protocol.operations import Relay
+from zephyr.protocol.operations.cluster import Relay
 from zephyr.protocol.peer import Frame, Hello, Operation, Request, Status
 from zephyr.resources.ledger import MemoryLedger
 from zephyr.system.clock import monotonic_s

@@ -9,7 +9,7 @@ from zephyr.config import Settings
 from zephyr.protocol.calls import Services
 from zephyr.protocol.events import CompleteRequest, Effect, PeerAnswered, SendPeer
 from zephyr.protocol.model import UNANSWERED, UNSENT, Instant, Outcome
-from zephyr.protocol.operations import ConfirmValues, Fetch, PullRanges
+from zephyr.protocol.operations.repair import ConfirmValues, Fetch, PullRanges
 from zephyr.protocol.peer import Operation, Status
 from zephyr.replication.coordinator import Coordinator
 from zephyr.replication.repair.pairs import serve_fetch

@@ -20,7 +20,7 @@ from zephyr.documents.peers import TEXT_CHARACTERS_MAX
 from zephyr.node.shutdown import ORDER_KEPT_S
 from zephyr.node.view import NodeView
 from zephyr.protocol.model import Member, NodeId
-from zephyr.protocol.operations import Refusal
+from zephyr.protocol.operations.refusals import Refusal
 from zephyr.system.tasks import Tasks, spawn
 
 RESERVE_MAX_S = 8.0

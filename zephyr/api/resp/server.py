@@ -22,7 +22,8 @@ from zephyr.config import format_address
 from zephyr.node.view import NodeView
 from zephyr.protocol.events import DropSubscribers, PushMessage
 from zephyr.protocol.model import Address, NodeId
-from zephyr.protocol.operations import Fields, ReportReadiness, ReportSlotMap
+from zephyr.protocol.operations.cluster import ReportReadiness, ReportSlotMap
+from zephyr.protocol.operations.message import Fields
 from zephyr.system.addresses import open_listener
 from zephyr.system.clock import monotonic_s
 

@@ -18,7 +18,8 @@ from zephyr.chaos.explore.nodes import BEGIN_S, KEY, Memo, Message, Silence, ins
 from zephyr.chaos.explore.search import check, describe
 from zephyr.chaos.explore.verdict import Judge
 from zephyr.chaos.explore.world import FAULTS, State, Step, World
-from zephyr.protocol.operations import OK, OPERATIONS
+from zephyr.protocol.operations.message import OK
+from zephyr.protocol.operations.table import OPERATIONS
 from zephyr.protocol.peer import Operation, status_name
 from zephyr.store.large.head import is_head, revision_of
 from zephyr.store.record import (

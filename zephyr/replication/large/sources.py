@@ -11,15 +11,9 @@ from zephyr.protocol.calls import Services
 from zephyr.protocol.keys import Key
 from zephyr.protocol.limits import PAYLOAD_BYTES_MAX
 from zephyr.protocol.model import Instant, RingVersion
-from zephyr.protocol.operations import (
-    BodyNews,
-    PullBody,
-    PullSnapshot,
-    Refusal,
-    RepairRecord,
-    SnapshotPage,
-    bad_request,
-)
+from zephyr.protocol.operations.large import BodyNews, PullBody, PullSnapshot, SnapshotPage
+from zephyr.protocol.operations.refusals import Refusal, bad_request
+from zephyr.protocol.operations.single_keys import RepairRecord
 from zephyr.protocol.peer import Status
 from zephyr.replication.replica import Replica
 from zephyr.ring.slots import key_slot

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from zephyr.protocol.model import NO_RING, Instant, NodeId, Outcome, RingVersion, UpdateRequest
-from zephyr.protocol.operations import Refusal
+from zephyr.protocol.operations.refusals import Refusal
 from zephyr.protocol.peer import Status
 from zephyr.replication.jobs import JobContext, QuorumJob, refused
 from zephyr.replication.paxos import bypass

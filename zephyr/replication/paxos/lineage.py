@@ -13,7 +13,9 @@ from collections.abc import Callable
 from typing import Any
 
 from zephyr.protocol.model import Instant, NodeId, Outcome, ReadRequest, Version
-from zephyr.protocol.operations import Message, Recall, Recalled, Refusal
+from zephyr.protocol.operations.message import Message
+from zephyr.protocol.operations.refusals import Refusal
+from zephyr.protocol.operations.updates import Recall, Recalled
 from zephyr.replication.jobs import QuorumJob
 from zephyr.replication.paxos.phases import Prepare
 from zephyr.replication.placement import ReplicaPlacement

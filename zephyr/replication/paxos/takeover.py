@@ -15,7 +15,10 @@ from collections.abc import Callable
 from typing import Any
 
 from zephyr.protocol.model import NO_RING, Instant, NodeId, Outcome, ReadRequest, UpdateRequest
-from zephyr.protocol.operations import Fence, FenceReply, Message, Refusal, UpdateOutcome, call_of
+from zephyr.protocol.operations.message import Message
+from zephyr.protocol.operations.refusals import Refusal
+from zephyr.protocol.operations.table import call_of
+from zephyr.protocol.operations.updates import Fence, FenceReply, UpdateOutcome
 from zephyr.replication.jobs import QuorumJob
 from zephyr.replication.paxos.forward_ids import ID_BYTES
 from zephyr.replication.paxos.queue import QueuedUpdate

@@ -13,15 +13,9 @@ from typing import Final
 
 from zephyr.protocol.calls import Services
 from zephyr.protocol.model import NO_RING, Instant, RingVersion, Version
-from zephyr.protocol.operations import (
-    AcceptDifference,
-    AcceptWithReceipts,
-    Fence,
-    FenceReply,
-    Refusal,
-    Written,
-    bad_request,
-)
+from zephyr.protocol.operations.refusals import Refusal, bad_request
+from zephyr.protocol.operations.single_keys import Written
+from zephyr.protocol.operations.updates import AcceptDifference, AcceptWithReceipts, Fence, FenceReply
 from zephyr.protocol.peer import Status
 from zephyr.replication.jobs import JobContext
 from zephyr.replication.paxos.difference import patched

@@ -18,7 +18,9 @@ from msgspec.structs import replace
 from zephyr.protocol.calls import Services
 from zephyr.protocol.events import CompleteQuery, PeerAnswered
 from zephyr.protocol.model import NO_RING, UNSENT, Failure, Instant, NodeId, QueryResult, RingVersion
-from zephyr.protocol.operations import OPERATION_OF, OPERATIONS, Fields, Message, Refusal, call_of, decode_answer
+from zephyr.protocol.operations.message import Fields, Message
+from zephyr.protocol.operations.refusals import Refusal, decode_answer
+from zephyr.protocol.operations.table import OPERATION_OF, OPERATIONS, call_of
 from zephyr.protocol.peer import Status
 from zephyr.replication.jobs import JobContext
 from zephyr.replication.silence import REPLY_TIMEOUT_MIN_S

@@ -21,7 +21,8 @@ from zephyr.protocol.model import (
     ValueFacts,
     Version,
 )
-from zephyr.protocol.operations import Inspect, Inspected, KeyFacts, Refusal, bad_request
+from zephyr.protocol.operations.queries import Inspect, Inspected, KeyFacts
+from zephyr.protocol.operations.refusals import Refusal, bad_request
 from zephyr.replication.jobs import JobContext
 from zephyr.replication.queries.confirmations import Confirmers, SlotsSaid
 from zephyr.replication.queries.coverage import CoverageQuery, ring_refusal

@@ -19,7 +19,8 @@ from zephyr.config import SLOTS
 from zephyr.protocol.keys import Key, is_group, key_database, key_name
 from zephyr.protocol.limits import LIST_PAGE_SLOTS_MAX, SAMPLE_KEYS_MAX, SAMPLE_SEGMENT_BYTES_MAX
 from zephyr.protocol.model import Failure, Instant, NodeId, PrefixSum, RingVersion, Sample, SampleRequest
-from zephyr.protocol.operations import Refusal, Sampled, SampleKeys
+from zephyr.protocol.operations.queries import Sampled, SampleKeys
+from zephyr.protocol.operations.refusals import Refusal
 from zephyr.replication.jobs import JobContext
 from zephyr.replication.queries.coverage import CoverageQuery, ring_refusal
 from zephyr.ring.slots import key_slot

@@ -22,7 +22,8 @@ from typing import Final
 
 from zephyr.protocol.keys import Key
 from zephyr.protocol.model import Instant, NodeId, Version
-from zephyr.protocol.operations import Confirmations, ConfirmValues, Fields, Message
+from zephyr.protocol.operations.message import Fields, Message
+from zephyr.protocol.operations.repair import Confirmations, ConfirmValues
 from zephyr.protocol.slot_states import SlotState, unpack_states
 from zephyr.replication.confirmation import Tally, Voters, voters_of
 from zephyr.replication.loss.audit import LossAudit

@@ -17,7 +17,7 @@ from zephyr.protocol.events import Effect, PeerAnswered
 from zephyr.protocol.keys import Key
 from zephyr.protocol.limits import PAGE_BYTES_MAX, PAGE_KEYS_MAX
 from zephyr.protocol.model import Instant, NodeId, Version
-from zephyr.protocol.operations import Fields, Message
+from zephyr.protocol.operations.message import Fields, Message
 from zephyr.protocol.peer import Status
 from zephyr.replication import pacing
 from zephyr.replication.pacing import PacedCaller

@@ -25,7 +25,7 @@ from zephyr.chaos.sim.world.simulator import SimulatedNode
 from zephyr.config import Settings
 from zephyr.protocol.events import SendPeer
 from zephyr.protocol.model import NodeId
-from zephyr.protocol.operations import Answer
+from zephyr.protocol.operations.message import Answer
 from zephyr.protocol.peer import Operation
 from zephyr.ring.slots import key_slot
 from zephyr.tracking.feeds import SILENCE_S

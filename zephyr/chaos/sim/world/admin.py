@@ -26,7 +26,8 @@ from zephyr.errors import NoAnswerError
 from zephyr.node.view import NodeView
 from zephyr.protocol.calls import Later
 from zephyr.protocol.model import Member
-from zephyr.protocol.operations import PageText, ReadPage, Refusal
+from zephyr.protocol.operations.cluster import PageText, ReadPage
+from zephyr.protocol.operations.refusals import Refusal
 from zephyr.telemetry.metrics import Metrics
 from zephyr.telemetry.slow_log import SlowLog
 

@@ -26,7 +26,7 @@ from zephyr.peer.connection import HELLO_TIMEOUT_S, UNACKNOWLEDGED_MAX_MS
 from zephyr.peer.dialled import CONNECT_TIMEOUT_S
 from zephyr.protocol.events import LoopLagged, OpenStream, PeerDisconnected, PeerRefused, SendPeer, StreamFailed
 from zephyr.protocol.model import Member, NodeId
-from zephyr.protocol.operations import Answer
+from zephyr.protocol.operations.message import Answer
 from zephyr.runtime.loop_monitor import LAG_PERIOD_S
 
 UNACKNOWLEDGED_MAX_S = UNACKNOWLEDGED_MAX_MS / 1000

@@ -86,7 +86,8 @@ from zephyr.protocol.model import (
     Outcome,
     QueryResult,
 )
-from zephyr.protocol.operations import Answer, Fetch
+from zephyr.protocol.operations.message import Answer
+from zephyr.protocol.operations.repair import Fetch
 from zephyr.protocol.peer import LENGTH_BYTES, Operation, Reply
 from zephyr.resources.ledger import MemoryLedger
 from zephyr.ring.record import decode_record
