@@ -36,7 +36,10 @@ CHANGES = {
 @functools.cache
 def client_of(package):
     """Return all names of a release's client."""
-    modules = [import_module(f"{package}.{name}") for name in ("errors", "_policy", "failover", "_outage", "_fills")]
+    private = ("_policy", "_outage", "_fills")
+    if package == "zephyr.client":
+        private = ("_memoize.policy", "_routing.circuit_breaker", "_memoize.fills")
+    modules = [import_module(f"{package}.{name}") for name in ("errors", "failover", *private)]
     return SimpleNamespace(**{name: item for module in modules for name, item in vars(module).items()})
 
 

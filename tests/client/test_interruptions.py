@@ -13,8 +13,11 @@ from tests.support.clients.near_model import ModelNode
 
 SWALLOWING = {
     str(Path(zephyr.client.__file__).parent / name)
-    for name in ("_policy.py", "_cached.py", "_typed.py", "_lossless.py", "_records.py", "_near/results.py")
-}
+    for name in (
+        "_memoize/policy.py", "_memoize/decorator.py", "_typed/serializer.py", "_typed/lossless.py",
+        "_typed/records.py", "_near/results.py",
+    )
+}  # fmt: skip
 """The modules whose work runs under an `except Exception`."""
 
 

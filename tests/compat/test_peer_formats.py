@@ -43,7 +43,7 @@ from zephyr.protocol.operations.large import (
     ReadBody,
     SnapshotPage,
 )
-from zephyr.protocol.operations.message import OK, Done, Message
+from zephyr.protocol.operations.message import OK, Done, ListMessage, Message
 from zephyr.protocol.operations.pubsub import (
     AskStreams,
     CountSubscribers,
@@ -472,7 +472,7 @@ def test_a_sum_of_a_sample_may_grow():
 
 def test_fields_of_a_later_release_are_skipped():
     for message in [message for pair in CASES.values() for message in pair if isinstance(message, Message)]:
-        if not isinstance(message, op._ListMessage):
+        if not isinstance(message, ListMessage):
             fields = [getattr(message, name) for name in message.__struct_fields__]
             grown = decode_frame(encode_reply(7, OK, (*fields, b"later", {"also": 1}))[LENGTH_BYTES:])
             assert type(message).decode(grown.payload) == message

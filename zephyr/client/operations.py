@@ -593,7 +593,7 @@ def _warn_of_pattern(prefix: Key) -> None:
     """Warn at the line that called the client. Bytes are taken to be meant literally."""
     if isinstance(prefix, str) and "*" in prefix:
         frame, level = sys._getframe(), 1  # noqa: SLF001
-        while frame.f_back is not None and frame.f_globals.get("__package__") == __package__:
+        while frame.f_back is not None and str(frame.f_globals.get("__package__")).partition("._")[0] == __package__:
             frame, level = frame.f_back, level + 1
         advice = 'for all keys like "user:*", pass "user:"; for keys with a star, pass bytes'
         warnings.warn(f"a prefix is literal text, not a pattern: {advice}", stacklevel=level)

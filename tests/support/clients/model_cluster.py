@@ -40,7 +40,8 @@ class ModelCluster:
         self.lookup_s = 0
         self.requests = []
         self._events, self._order = [], itertools.count()
-        for module in ("failover", "_routing", "_health_probe", "_write_watch", "_outage", "_fills"):
+        routing = [f"_routing.{name}" for name in ("router", "health_probe", "write_watch", "circuit_breaker")]
+        for module in ("failover", "_memoize.fills", *routing):
             monkeypatch.setattr(f"zephyr.client.{module}.monotonic_s", lambda: self.now_s)
         monkeypatch.setattr("zephyr.client.failover._RANDOM.sample", lambda items, _: sorted(items, key=str))
         forms = {"addresses": "127.0.1.{}", "names": "{}.test"}

@@ -17,7 +17,7 @@ _SIMPLE_MODULES = {"builtins", "datetime", "decimal", "uuid"}
 _PROMOTED = {float: (float, int), complex: (complex, float, int)}
 """What type checkers accept too."""
 
-log = logging.getLogger(__package__)
+log = logging.getLogger(__name__.partition("._")[0])
 
 
 class ArgumentTypes:

@@ -69,7 +69,7 @@ NO_ROOM = 507
 """The only refusal that is the cluster's own problem, and not the caller's mistake."""
 _RANDOM = random.SystemRandom()
 
-log = logging.getLogger(__package__)
+log = logging.getLogger(__name__.partition("._")[0])
 
 
 class Operation(NamedTuple):

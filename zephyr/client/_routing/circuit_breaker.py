@@ -42,7 +42,7 @@ _NO_VERSION = conditions(f'"{"0" * 32}"')
 OTHER_ORDER_TYPE = "the result of a call in another order"
 """Takes the place of a content type. It is never sent."""
 
-log = logging.getLogger(__package__)
+log = logging.getLogger(__name__.partition("._")[0])
 
 
 class Outage:

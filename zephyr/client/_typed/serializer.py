@@ -19,7 +19,7 @@ from zephyr.client._interruptions import raise_unless_repeated
 from zephyr.client._memoize.definitions import evaluated, globals_of, locals_of, signature_of
 from zephyr.client._memoize.keys import have_one_form
 from zephyr.client._memoize.policy import UnstorableError
-from zephyr.client._typed import binary_json as _binary_json
+from zephyr.client._typed import binary_json
 from zephyr.client._typed.records import Original, holds_iterator, is_record
 
 PYDANTIC_MIN = (2, 11)
@@ -175,15 +175,15 @@ def _by_pydantic(kind: Any) -> _Codec:
         adapter = pydantic.TypeAdapter(kind)
 
     def decode(data: str | bytes) -> Any:
-        if _binary_json.is_binary(data):
-            return _binary_json.decode(adapter, data)
+        if binary_json.is_binary(data):
+            return binary_json.decode(adapter, data)
         return adapter.validate_json(data, by_alias=False, by_name=True)
 
     return _Codec(
         adapter.validate_python,
         partial(adapter.dump_json, by_alias=False, round_trip=True, warnings="error"),
         decode,
-        encode_binary=partial(_binary_json.encode, adapter),
+        encode_binary=partial(binary_json.encode, adapter),
     )
 
 
