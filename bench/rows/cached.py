@@ -18,8 +18,8 @@ HITS = 1000
 BEFORE_LOSSLESS = "284a5ee9"
 """Release 0.6.0, which compared a result with its stored form only by `==`."""
 STORE_MODELS = """
-import time, pydantic
-from zephyr.client._typed.serializer import TypedJson
+import importlib, sys, time, pydantic
+TypedJson = importlib.import_module(sys.argv[1]).TypedJson
 
 class Product(pydantic.BaseModel):
     id: int
@@ -90,11 +90,11 @@ def cached_hit() -> Measured:
 @row("cached-store", "checking and encoding 10,000 models for typed=True", baseline="0.6.0", unit="x CPU", high=2)
 def cached_store() -> Measured:
     """Run each release in a process of its own, because their packages have one name."""
-    pythons = (sys.executable,), releases.python(BEFORE_LOSSLESS)
-    rounds = [
-        [float(subprocess.check_output([*python, "-c", STORE_MODELS], cwd=releases.ROOT)) for python in pythons]
-        for _ in range(ROUNDS)
-    ]
+    commands = (
+        [sys.executable, "-c", STORE_MODELS, "zephyr.client._typed.serializer"],
+        [*releases.python(BEFORE_LOSSLESS), "-c", STORE_MODELS, "zephyr.client._typed"],
+    )
+    rounds = [[float(subprocess.check_output(line, cwd=releases.ROOT)) for line in commands] for _ in range(ROUNDS)]
     ours_s, released_s = map(median, zip(*rounds, strict=True))
     ratio = median(ours / released for ours, released in rounds)
     return Measured(ratio, f"{ours_s * 1000:.0f} ms", f"{released_s * 1000:.0f} ms")

@@ -10,9 +10,9 @@ Start with `operations` and `failover`. They are written once, in sans-I/O style
 need. `Client` performs that I/O with plain sockets and `AsyncClient` with aiohttp. Each is imported on first use, so a
 script does not pay for the other, and `_base` has what they share.
 
-`get_or_set` is in `_fills`, the decorator `cached` in `_cached`, and their circuit breaker in `_outage`. The near cache
-begins in `_near`, which is imported only for a client that asks for it. `_hooks` has the hook and the counters, and
-`otel` the hook that makes spans.
+The private folders each have one subject: `_io` has sockets and event loops, `_routing` chooses nodes, `_memoize` has
+`get_or_set` and `cached`, and `_typed` stores their typed results. `_near` has the near cache, and is imported only for
+a client that asks for one. `_hooks` has the hook and the counters, and `otel` the hook that makes spans.
 """
 
 from importlib import import_module
