@@ -33,7 +33,7 @@ from typing_extensions import TypedDict
 
 import zephyr.client
 from tests.support.clients.lone_client import released_client
-from zephyr.client._typed.lossless import BULK_MIN, is_same
+from zephyr.client._typed.lossless import is_same
 
 DAY, NOON, ID = date(2026, 5, 1), datetime(2026, 5, 1, 12, tzinfo=UTC), uuid.UUID(int=171)
 Item = TypeVar("Item")
@@ -248,10 +248,11 @@ LOSSY = [
     (Annotated[list[int], pydantic.AfterValidator(sorted)], [2, 1]),
     (list, having(type("Rows", (list,), {})(), total=9)),
 ]  # fmt: skip
+MANY = 8
 
 
 def nestings(annotation, result):
-    many = [copy.copy(result) for _ in range(BULK_MIN)] if not isinstance(result, VIEW) else [result] * BULK_MIN
+    many = [copy.copy(result) for _ in range(MANY)] if not isinstance(result, VIEW) else [result] * MANY
     return [(annotation, result), (dict[str, list[annotation]], {"a": [result]}), (list[annotation], many)]
 
 
@@ -333,15 +334,15 @@ NEAR_MISSES = [
 @pytest.mark.smoke
 def test_one_changed_item_of_a_long_list_is_found():
     boxes = [lambda item: item, lambda item: [item], lambda item: {"a": item, "b": 1}, Slotted, Loose, Boxed, Frozen]
-    for (usual, odd), box, place in itertools.product(NEAR_MISSES, boxes, (0, BULK_MIN)):
-        old, new = ([box(copy.deepcopy(usual)) for _ in range(BULK_MIN + 1)] for _ in range(2))
+    for (usual, odd), box, place in itertools.product(NEAR_MISSES, boxes, (0, MANY)):
+        old, new = ([box(copy.deepcopy(usual)) for _ in range(MANY + 1)] for _ in range(2))
         assert is_same(old, new), usual
         new[place] = box(odd)
         assert (is_same(old, new), is_same(new, old)) == (False, False), (odd, place)
 
 
 def test_one_lossy_row_of_many_is_found():
-    rows = [{"total": number} for number in range(BULK_MIN)]
+    rows = [{"total": number} for number in range(MANY)]
     assert today(list[Order], rows).stored
     for odd in ({"total": "007"}, {"total": 1, "more": 1}, {"total": 1, "lines": [1]}):
         assert today(list[Order], [*rows, odd]) == Outcome([*rows, odd])
@@ -350,7 +351,7 @@ def test_one_lossy_row_of_many_is_found():
 def test_long_lists_with_cycles_are_compared():
     def family(last):
         parent = Loose([])
-        parent.value += [Loose((parent, number)) for number in (*range(BULK_MIN), last)]
+        parent.value += [Loose((parent, number)) for number in (*range(MANY), last)]
         return parent
 
     assert (is_same(family(0), family(0)), is_same(family(0), family(1))) == (True, False)
@@ -397,9 +398,9 @@ def rows_of(*names):
 
 def row_nestings(row):
     return [
-        (Place, row), (Place | None, row), (list[Place], [row] * BULK_MIN), (dict[str, Place], {"a": row}),
+        (Place, row), (Place | None, row), (list[Place], [row] * MANY), (dict[str, Place], {"a": row}),
         (tuple[int, Place], (1, row)), (Page[Place], {"item": row}), (Page[Place], SimpleNamespace(item=row)),
-        (Page[list[Place]], {"item": Query([row])}), (list[Place], [*[Place(1.5, 2.5)] * BULK_MIN, row]),
+        (Page[list[Place]], {"item": Query([row])}), (list[Place], [*[Place(1.5, 2.5)] * MANY, row]),
     ]  # fmt: skip
 
 

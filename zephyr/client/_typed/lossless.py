@@ -2,8 +2,6 @@
 
 `==` cannot tell: a class may compare only an id, and an `IntEnum` equals its number. So both values are taken apart,
 down to the standard library's types. Whatever cannot be compared counts as changed.
-
-A large result has many parts of few types. So long lists are compared in bulk, one type and one attribute at a time.
 """
 
 from __future__ import annotations
@@ -11,13 +9,12 @@ from __future__ import annotations
 import datetime as dt
 import re
 import threading
-from collections import defaultdict, deque
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections import deque
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from decimal import Decimal
 from enum import Enum, auto
-from itertools import chain, repeat
+from itertools import repeat
 from numbers import Number
-from operator import is_
 from pathlib import PurePath
 from typing import Any
 from uuid import UUID
@@ -26,15 +23,12 @@ from zephyr.client._interruptions import raise_unless_repeated
 from zephyr.client._typed.column_order import is_out_of_order
 from zephyr.client._typed.records import (
     ATOMS,
-    attribute_columns,
     attributes_of,
     given_fields,
     is_record,
     names_by_alias,
 )
 
-BULK_MIN = 8
-"""Shorter lists are cheaper to compare pair by pair."""
 _EXACT = ATOMS | {dt.date, dt.timedelta, UUID}
 """Types whose `==` overlooks nothing."""
 _CONTAINERS = (dict, list, tuple, set, frozenset, deque)
@@ -79,8 +73,6 @@ class _Comparison:
     def __init__(self) -> None:
         self._assumed: dict[tuple[int, int], object] = {}
         """The pairs that match, or are being compared. The references prevent the reuse of ids."""
-        self._taken_apart: set[int] = set()
-        """The ids of the old values that were compared in bulk. Each is so only once, which ends cycles."""
 
     def keeps(self, old: Any, new: Any, leeway: _Leeway) -> bool:
         if old is new:
@@ -148,49 +140,7 @@ class _Comparison:
         elif isinstance(new, set | frozenset):
             items = _counterparts(old, new)
             old, new = (old, items) if items else (sorted(old, key=_text), sorted(new, key=_text))
-        if len(old) >= BULK_MIN:
-            return self._in_bulk([*old], [*new], leeway)
         return all(map(self.keeps, old, new, repeat(leeway)))
-
-    def _in_bulk(self, olds: list[Any], news: list[Any], leeway: _Leeway) -> bool:
-        """Tell what `keeps` would for all pairs of two lists of one length."""
-        if all(map(is_, olds, news)):
-            return True
-        old_kinds, new_kinds = [*map(type, olds)], [*map(type, news)]
-        if old_kinds == new_kinds and _EXACT.issuperset(old_kinds):
-            return olds == news
-        if len({*old_kinds}) > 1 or len({*new_kinds}) > 1:
-            groups = defaultdict(list)
-            for place, kinds in enumerate(zip(old_kinds, new_kinds, strict=True)):
-                groups[kinds].append(place)
-            return all(
-                self._in_bulk([olds[place] for place in places], [news[place] for place in places], leeway)
-                for places in groups.values()
-            )
-        verdict = self._of_two_types(olds, news, leeway) if len(olds) >= BULK_MIN else None
-        return all(map(self.keeps, olds, news, repeat(leeway))) if verdict is None else verdict
-
-    def _of_two_types(self, olds: list[Any], news: list[Any], leeway: _Leeway) -> bool | None:
-        """Compare values of one type with those of the same or another. Return None if that takes each pair."""
-        old_kind, new_kind = type(olds[0]), type(news[0])
-        if old_kind is new_kind and old_kind in (float, Decimal):
-            return [*map(str, olds)] == [*map(str, news)]
-        if old_kind is new_kind and old_kind in (dt.datetime, dt.time):
-            return all(map(_is_same_time, olds, news))
-        ids = {*map(id, olds)}
-        if olds[0].__class__ is not old_kind or not self._taken_apart.isdisjoint(ids):
-            return None
-        self._taken_apart |= ids
-        if len(ids) < len(olds):
-            pairs = {(id(old), id(new)): (old, new) for old, new in zip(olds, news, strict=True)}.values()
-            olds, news = [old for old, _ in pairs], [new for _, new in pairs]
-        if old_kind is dict and is_record(news[0]) and leeway is not _Leeway.EQUAL:
-            # An item that is not under its own name may yet be elsewhere in its record.
-            held = _held_by_name(olds, news)
-            return (held is not None and self._in_bulk(_joined(map(dict.values, olds)), held, _Leeway.PARSED)) or None
-        if (columns := _paired_columns(olds, news, leeway)) is None:
-            return None
-        return all(self._in_bulk(before, after, leeway) for before, after in columns)
 
     def _in_record(self, old: Any, record: Any) -> bool:
         """Tell whether each item of a dict, or of another source of fields, is in the record that was made of it."""
@@ -239,48 +189,6 @@ def _column_names(row: Any) -> tuple[str, ...]:
     if hasattr(row, "cursor_description"):
         return tuple(column[0] for column in row.cursor_description)
     return tuple(row.keys() if hasattr(row, "keys") else getattr(row, "__match_args__", ()))
-
-
-def _joined(parts: Iterable[Iterable[object]]) -> list[object]:
-    return [*chain.from_iterable(parts)]
-
-
-def _paired_columns(olds: list[Any], news: list[Any], leeway: _Leeway) -> Iterable[tuple[list[Any], list[Any]]] | None:
-    """Take records, dicts or sequences apart into lists that must match. Return None unless their shapes agree."""
-    old, new = olds[0], news[0]
-    is_one_type = type(old) is type(new)
-    if is_one_type and is_record(old) and not isinstance(old, _CONTAINERS):
-        before, after = attribute_columns(olds), attribute_columns(news)
-        return zip(before[1], after[1], strict=True) if before and after and before[0] == after[0] else None
-    if type(old) is type(new) is dict:
-        is_alike = _joined(olds) == _joined(news)
-    elif type(new) is list or (isinstance(new, tuple) and not is_record(new) and not hasattr(new, "__dict__")):
-        is_alike = type(new) in (list, tuple) or hasattr(new, "_fields")
-        if not is_one_type:
-            is_row = isinstance(old, Sequence) and leeway is not _Leeway.EQUAL
-            is_alike = is_alike and is_row and all(map(_may_become, olds, news))
-    else:
-        return None
-    if not is_alike or (lengths := [*map(len, olds)]) != [*map(len, news)]:
-        return None
-    parts = [(_joined(olds), _joined(news))]
-    if type(new) is dict:
-        parts.append((_joined(map(dict.values, olds)), _joined(map(dict.values, news))))
-    if len({*lengths}) == 1 and (width := lengths[0]) <= len(olds):  # The columns of a table mostly have one type each.
-        return [(before[at::width], after[at::width]) for before, after in parts for at in range(width)]
-    return parts
-
-
-def _held_by_name(sources: list[dict[Any, object]], records: list[Any]) -> list[object] | None:
-    """Return what the records hold under the keys of their dicts, or None if that is not in a plain attribute."""
-    if getattr(records[0], "__pydantic_root_model__", False) or any(map(_further_items, records)):
-        return None
-    aliases = names_by_alias(records[0])
-    pairs = zip(sources, records, strict=True)
-    try:
-        return [getattr(record, aliases.get(key, key)) for source, record in pairs for key in source]
-    except AttributeError:
-        return None
 
 
 def _pickled_parts(value: object) -> list[object]:

@@ -8,9 +8,8 @@ import functools
 import inspect
 import io
 from collections import OrderedDict, defaultdict, deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from enum import Enum
-from operator import attrgetter, itemgetter
 from typing import Any, NamedTuple
 
 from zephyr.client._interruptions import raise_unless_repeated
@@ -75,25 +74,6 @@ def attributes_of(value: Any) -> dict[str, Any]:
     layout = _layout(value.__class__)
     found = {name: item for name, item in getattr(value, "__dict__", {}).items() if name not in layout.skipped}
     return found | {name: getattr(value, name) for name in layout.slots if hasattr(value, name)}
-
-
-def attribute_columns(values: Sequence[Any]) -> tuple[list[str], list[Any]] | None:
-    """Return the names and the data of `attributes_of` for many objects of one class, one attribute after the other.
-
-    Return None if the objects differ in which attributes they have.
-    """
-    layout = _layout(values[0].__class__)
-    try:
-        names = [*layout.slots]
-        columns = [[*map(attrgetter(name), values)] for name in names]
-        if hasattr(values[0], "__dict__"):
-            held = [*map(vars, values)]
-            further = sorted(set().union(*held) - layout.skipped)
-            names += further
-            columns += [[*map(itemgetter(name), held)] for name in further]
-    except (AttributeError, KeyError):
-        return None
-    return names, columns
 
 
 def holds_iterator(value: object) -> bool:
