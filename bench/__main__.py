@@ -29,7 +29,6 @@ from bench.harness.report import Finding, print_table, update_document, write_js
 from bench.harness.servers import stop_servers
 from bench.rows import (
     cached,
-    client,
     commits,
     compression,
     detection,
@@ -51,11 +50,8 @@ from bench.rows import (
     quiet,
     replication,
     resp,
-    ring,
     size,
     store,
-    strain,
-    switch,
     turns,
     wide,
     workers,
@@ -66,8 +62,7 @@ GROUPS = [
     module.__name__.rpartition(".")[2]
     for module in (
         resp, lone, large, wide, groups, turns, http, commits, replication, size, growth, failover, others, overload,
-        ring, store, cached, client, near, hits, switch, workers, memory, compression, eviction, detection, idle,
-        members, felt, strain, quiet,
+        store, cached, near, hits, workers, memory, compression, eviction, detection, idle, members, felt, quiet,
     )
 ]  # fmt: skip
 """Groups in the order of the table. The import of their modules registers the rows."""

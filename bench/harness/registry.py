@@ -31,7 +31,7 @@ SUCCESSORS = {
     "store-digest": "store-put",
 }  # fmt: skip
 """Names of retired rows, and the rows that answer their questions now."""
-SLOW = ("detection", "idle", "members", "memory-node", "felt", "strain", "quiet")
+SLOW = ("detection", "idle", "members", "memory-node", "felt", "quiet")
 """Prefixes of the rows that `all` leaves out, because they take most of an hour."""
 _T = TypeVar("_T")
 
