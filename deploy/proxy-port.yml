@@ -5,5 +5,8 @@
 
 services:
   proxy:
+    extends:
+      file: proxies/compose-proxy.yml
+      service: proxy
     ports:
       - "${BIND:-127.0.0.1}:${PROXY_PORT:-8080}:8080"

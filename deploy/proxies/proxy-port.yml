@@ -2,4 +2,7 @@
 
 services:
   proxy:
+    extends:
+      file: compose-proxy.yml
+      service: proxy
     ports: []

@@ -70,7 +70,7 @@ async def test_a_read_is_repeated_when_its_node_closes_the_connection(tmp_path, 
 
 
 def test_both_proxies_choose_the_same_reads_for_an_early_end():
-    texts = (DEPLOY / "proxies/haproxy.cfg").read_text(), proxy_variable("docker-compose.yml", "CONFIG")
+    texts = (DEPLOY / "proxies/haproxy.cfg").read_text(), proxy_variable("proxies/compose-proxy.yml", "CONFIG")
     example, compose = (re.findall(r"acl \w+ .*|METH_GET \{ path_reg .*?\}", text) for text in texts)
     assert sorted(example) == sorted(compose) != []
 

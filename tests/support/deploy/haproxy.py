@@ -104,7 +104,7 @@ def proxy_variable(file: str, name: str) -> str:
 
 def _compose_config(proxy: Proxy, node_port: int, name_server_address: tuple[str, int]) -> str:
     watchdog = proxy.log.with_name("watchdog.lua")
-    watchdog.write_text(proxy_variable("docker-compose.yml", "WATCHDOG"))
+    watchdog.write_text(proxy_variable("proxies/compose-proxy.yml", "WATCHDOG"))
     changes = {
         "parse-resolv-conf": "nameserver test {}:{}".format(*name_server_address),
         "bind :8080": f"bind 127.0.0.1:{proxy.port}",
@@ -113,7 +113,7 @@ def _compose_config(proxy: Proxy, node_port: int, name_server_address: tuple[str
         "6379": str(free_port()),
         r"lua-load-per-thread \S+": f"lua-load-per-thread {watchdog}",
     }
-    text = proxy_variable("docker-compose.yml", "CONFIG") + proxy_variable("redis.yml", "REDIS_CONFIG")
+    text = proxy_variable("proxies/compose-proxy.yml", "CONFIG") + proxy_variable("redis.yml", "REDIS_CONFIG")
     for old, new in changes.items():
         text = re.sub(rf"\b{old}\b", new, text)
     return text
