@@ -39,54 +39,29 @@ install = $(PIP) uv && $(UV) $(package) || $(PIP) $(package)
 # With this variable, each of the many nodes that the tests start would compile the whole program again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: always help wheel etcd dev demo test thorough tiers mutations fuzz browser redis-clients redis-failover redis-java-php redis-suites django-suite django-redis-suite monitoring reference names constraints site check simulate explore operate chaos etcd-faults convergence containers images bench soak ci nightly packages release release-check publish clean
+.PHONY: always help wheel etcd dev demo test thorough python tiers mutations fuzz monitoring reference names constraints site check simulate explore operate containers images bench soak clean
 
 help:
-	@echo "make dev          run one node for development until Ctrl-C, with HTTP at 8080 and Redis at 6379; ARGS takes its flags"
-	@echo "make demo         run five nodes and etcd until Ctrl-C; ARGS=--once plays a tour that kills a node, and exits"
-	@echo "make test         run the quick tests"
-	@echo "make wheel        build the compiled wheel in dist/ (needs a C compiler and Python's headers, and some minutes)"
-	@echo "                  COMPILED=1 makes demo, test, thorough, simulate, images and the other runs use it"
-	@echo "make thorough     run the tests that are too slow for make test, and need no other tools"
-	@echo "make tiers        measure the tests of both, and choose those of make test again: ARGS='--tier quick' for new ones"
-	@echo "make mutations    test mutants of the safety modules' lines that have changed since the last release, or SINCE=<commit>"
-	@echo "                  WHOLE=1 takes all their lines, and ONLY=<words> only some modules"
-	@echo "make fuzz         fuzz each parser: SECONDS_EACH=60, ONLY=<targets> for some of them"
-	@echo "make etcd         unpack the distribution's etcd into $(BIN) unless it is on PATH; demo and test do this too"
-	@echo "make browser      test the /debug page in a headless browser, with clusters whose nodes are killed (needs Chromium)"
-	@echo "make redis-clients  test Redis client libraries against three nodes (needs redis-cli, HAProxy, Node.js 26, Go 1.27)"
-	@echo "make redis-failover take four of them through kills, cuts and restarts (also needs root for network namespaces)"
-	@echo "make redis-java-php the same with Lettuce, Jedis and Predis; Laravel, Symfony, NestJS, Redisson and the manual's examples (also needs redis-server, Java 25, Maven 3.10, Ruby with redis-rb, and Debian's apt)"
-	@echo "make redis-suites   run the test suites of redis-py, django-redis and limits (needs redis-server, and root for a network namespace)"
-	@echo "make django-suite   run Django's own tests for cache backends on ours"
-	@echo "make django-redis-suite  run django-redis's tests of its backend on ours"
-	@echo "make monitoring   generate docs/metrics.md and the dashboards of deploy/monitoring"
-	@echo "make reference    generate docs/settings.md and the tables of commands and memory"
-	@echo "make names        add new public names to tests/compat/public_names.txt"
-	@echo "make constraints  renew the pinned versions in constraints.txt: all, or ONLY='aiohttp yarl'"
-	@echo "make site         build the documents as a website in build/site; a broken link fails"
-	@echo "make check        run ruff, mypy --strict, the import contracts and shellcheck"
-	@echo "make simulate     run random simulations in virtual time: SCENARIO=cluster SEEDS=2000 NODES=10,100"
-	@echo "                  ARGS=--help lists the scenarios"
-	@echo "make explore      take the write protocol through every order of its messages; ARGS=--help lists the bounds"
-	@echo "make operate      play every sequence of an operator's actions in virtual time: ARGS='--depth 2'"
-	@echo "make chaos        run the nightly tests apart from the simulations, and the container tests (needs Docker and Compose)"
-	@echo "make etcd-faults  measure the effect of each fault of etcd"
-	@echo "make convergence  measure how soon all views agree after each fault:"
-	@echo "                  REPETITIONS=10 (needs Docker and Compose, and root for network namespaces)"
-	@echo "make containers   test a Compose cluster whose containers are killed, stopped and scaled (needs Docker and Compose)"
-	@echo "make images       build the container images of deploy/, or local stand-ins if no registry can be reached"
-	@echo "make bench        measure the compiled build in about 40 minutes (needs wrk, Redis and Go): ONLY=all, or ONLY=http-get,batch for some rows"
-	@echo "                  COMPILED=0 measures the source instead"
-	@echo "                  ONLY=detection is not part of all; it installs kinship in .venv-bench, and needs serf, and root"
-	@echo "                  for silent failures"
-	@echo "make soak         run full nodes under a memory limit, with a kill each minute: MINUTES=20 (needs Docker and Compose)"
-	@echo "make ci           run all that a change must pass; make packages installs only its system packages (as root)"
-	@echo "make nightly      run all that make ci leaves out, for hours; PARTS='simulations explore' runs some of its jobs"
-	@echo "make release      build all that users download into dist/release; PARTS='source wheels image chart site sums'"
-	@echo "make release-check  try those files, and run make nightly; PARTS=artifacts only tries the files"
-	@echo "make publish      publish dist/release; the workflow for a tag calls it"
+	@echo "make dev          run one node until Ctrl-C, with HTTP at 8080 and Redis at 6379"
+	@echo "make demo         run five nodes and etcd until Ctrl-C; ARGS=--once plays a tour that kills a node"
+	@echo "make wheel        build the compiled wheel in dist/ (needs a C compiler, and some minutes)"
+	@echo "make images       build the container images of deploy/"
+	@echo "make bench        measure the compiled build (needs wrk, Redis and Go); ONLY=http-get,batch picks rows"
+	@echo "make soak         run full nodes with a kill each minute (needs Docker): MINUTES=20"
+	@echo "make check        run ruff, mypy, the import contracts and shellcheck"
+	@echo "make test         run the quick tests; make thorough runs the slower ones"
+	@echo "make containers   test a Compose cluster (needs Docker)"
+	@echo "make simulate     run random simulations: SCENARIO=cluster SEEDS=2000 NODES=10,100"
+	@echo "make explore      take the write protocol through every order of its messages"
+	@echo "make operate      play every sequence of an operator's actions: ARGS='--depth 2'"
+	@echo "make mutations    test mutants of the changed lines of the safety modules: SINCE=main ONLY=reads WHOLE=1"
+	@echo "make fuzz         fuzz each parser: SECONDS_EACH=60 ONLY=<targets>"
+	@echo "make site         build the manual as a website in build/site"
 	@echo "make clean        remove all files that the targets made"
+	@echo ""
+	@echo "These renew generated files: reference, monitoring, names, constraints and tiers."
+	@echo "ARGS has further arguments for a target's command, and COMPILED=1 runs it on the compiled wheel."
+	@echo "The jobs of CI are in .ci/run and .ci/nightly, which list them with --list."
 
 # This file changes only with the content of the sources. Their times change far more often, and a build takes minutes.
 build/wheel-sources: always
@@ -144,10 +119,7 @@ $(INSTALLED)-redis: tests/redis_clients/requirements.txt $(INSTALLED)
 etcd: $(INSTALLED)-runtime
 	@deploy/fetch-etcd.sh $(BIN)
 
-test thorough tiers browser redis-clients redis-failover redis-java-php redis-suites django-suite django-redis-suite chaos etcd-faults convergence bench soak: etcd
-
-# Only these targets enforce the documented time bounds, so they need a quiet machine.
-chaos etcd-faults convergence: export ZEPHYRCACHE_TIMED = 1
+test thorough python tiers bench soak: etcd
 
 dev: $(INSTALLED)-runtime
 	$(RUN)/zephyr dev $(ARGS)
@@ -158,11 +130,15 @@ demo: $(INSTALLED)-runtime $(if $(filter --no-etcd,$(ARGS)),,etcd)
 # Each worker collects all tests, so more workers than cores would only take longer.
 WORKERS := --numprocesses logical --maxprocesses 4 --dist worksteal
 
-test: $(INSTALLED)
+# EXTRA names further packages that the run needs: browser or redis.
+test: $(INSTALLED)$(EXTRA:%=-%)
 	$(PYTEST) $(WORKERS) $(ARGS)
 
 thorough: $(INSTALLED)
 	$(PYTEST) --tier ci --numprocesses 4 --dist worksteal $(ARGS)
+
+python: $(INSTALLED)$(EXTRA:%=-%)
+	$(RUN)/python $(ARGS)
 
 tiers: $(INSTALLED)
 	$(PYTEST) --tier quick,ci --renew-costs $(WORKERS) $(ARGS)
@@ -170,21 +146,11 @@ tiers: $(INSTALLED)
 mutations: $(INSTALLED)
 	$(BIN)/python -m tools.mutants $(if $(WHOLE),--whole) $(if $(SINCE),--since "$(SINCE)") $(ONLY)
 
-browser: $(INSTALLED)-browser
-	$(PYTEST) --tier all:browser --numprocesses 2 --dist worksteal $(ARGS) tests/api tests/end_to_end
-
+# What the tests of the Redis clients in other languages run.
 NODE_MODULES := tests/redis_clients/node/node_modules/.package-lock.json
 NEST_MODULES := tests/redis_clients/nest/node_modules/.package-lock.json
 $(NODE_MODULES) $(NEST_MODULES): %/node_modules/.package-lock.json: %/package-lock.json
 	cd $* && npm ci --ignore-scripts --no-audit --no-fund
-
-FAILOVER_TESTS := tests/redis_clients/test_following.py
-
-redis-clients: $(INSTALLED)-redis $(NODE_MODULES)
-	$(PYTEST) --tier ci:clients $(ARGS) tests/redis_clients
-
-redis-failover: $(INSTALLED)-redis $(NODE_MODULES)
-	$(PYTEST) --tier nightly:clients $(ARGS) $(FAILOVER_TESTS)
 
 # The programs run too briefly to gain from the optimising compiler.
 JVM := -XX:TieredStopAtLevel=1 -XX:+UseSerialGC
@@ -203,18 +169,6 @@ $(REDISSON_CLASSES): build/redisson/%.class: tests/redis_clients/redisson/%.java
 
 build/php/php: tests/redis_clients/php/fetch.sh
 	$< $(@D)
-
-redis-java-php: $(INSTALLED)-redis $(NODE_MODULES) $(NEST_MODULES) build/java/Application.class $(REDISSON_CLASSES) build/php/php
-	$(PYTEST) --tier nightly:clients --ignore $(FAILOVER_TESTS) $(ARGS) tests/redis_clients
-
-redis-suites: $(INSTALLED)-redis
-	$(RUN)/python -m tools.redis_suites $(ONLY)
-
-django-suite: $(INSTALLED)
-	$(RUN)/python -m tools.django_suite
-
-django-redis-suite: $(INSTALLED)-redis
-	$(RUN)/python -m tools.django_redis_suite
 
 fuzz: $(INSTALLED)-fuzz
 	$(BIN)/python -m tests.fuzz.run --seconds $(or $(SECONDS_EACH),60) $(ONLY)
@@ -261,17 +215,6 @@ explore: $(INSTALLED)-runtime
 operate: $(INSTALLED)
 	$(RUN)/python -m zephyr.chaos.operate $(ARGS)
 
-chaos: $(INSTALLED) containers
-	$(PYTEST) --tier nightly:source,wheel,networks --ignore tests/simulation $(ARGS)
-
-etcd-faults: $(INSTALLED)
-	$(PYTEST) --tier all:wheel,networks $(ARGS) tests/end_to_end/membership/test_etcd_matrix.py
-
-convergence: export ZEPHYRCACHE_REPETITIONS = $(or $(REPETITIONS),10)
-convergence: $(INSTALLED) images
-	$(PYTEST) --tier all:wheel,networks -k "not short" $(ARGS) tests/end_to_end/membership/test_convergence.py
-	$(BIN)/python -m pytest --tier all:containers -k "not short" $(ARGS) tests/containers/test_container_convergence.py
-
 # These tests need the checkout. The containers are compiled in any case.
 containers: $(INSTALLED)-browser images
 	$(BIN)/python -m pytest --tier all:containers $(ARGS) tests/containers
@@ -284,25 +227,6 @@ bench: $(INSTALLED)-redis
 
 soak: $(INSTALLED)-pictures images
 	$(BIN)/python -m bench.soak $(if $(MINUTES),--minutes $(MINUTES)) $(ARGS)
-
-ci:
-	.ci/run $(PARTS)
-
-nightly:
-	.ci/nightly $(PARTS)
-
-packages:
-	.ci/packages required
-	.ci/packages optional
-
-release: $(INSTALLED)-release $(INSTALLED)-docs
-	VENV="$(VENV)" .ci/release $(PARTS)
-
-release-check: $(INSTALLED)-runtime
-	VENV="$(VENV)" .ci/release-check $(PARTS)
-
-publish: $(INSTALLED)-release
-	VENV="$(VENV)" .ci/publish
 
 clean:
 	rm -rf $(VENV) .venv-bench build dist *.egg-info .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache .coverage*

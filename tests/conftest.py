@@ -107,7 +107,7 @@ async def new_page() -> AsyncIterator[Callable[..., Awaitable[tuple[Any, Seen]]]
     try:
         from playwright.async_api import async_playwright  # noqa: PLC0415  # only these tests need it
     except ImportError:
-        pytest.skip("PLAYWRIGHT IS MISSING (`make browser` installs it): the page was not tried")
+        pytest.skip("PLAYWRIGHT IS MISSING (`.ci/browser` installs it): the page was not tried")
     async with contextlib.AsyncExitStack() as stack:
         playwright = await stack.enter_async_context(async_playwright())
         browser = await playwright.chromium.launch(executable_path=program, args=[*CHROMIUM_FLAGS])

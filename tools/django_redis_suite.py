@@ -1,4 +1,4 @@
-"""`make django-redis-suite` runs django-redis's own tests on our Django backend, unchanged, against three nodes.
+"""`.ci/nightly django-suite` runs django-redis's own tests on our Django backend, unchanged, against three nodes.
 
 The tests come from the source package of the installed version. `django_redis_plugin.py` has a reason for each that
 cannot pass.

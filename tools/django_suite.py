@@ -1,4 +1,4 @@
-"""`make django-suite` runs Django's own tests for cache backends on ours, unchanged, against three nodes.
+"""`.ci/nightly django-suite` runs Django's own tests for cache backends on ours, unchanged, against three nodes.
 
 The tests come from the source package of the installed version. Django has none for the async forms of a real backend,
 so they run again with each call going through its async form, and once more with a near cache. Any failure is an error,

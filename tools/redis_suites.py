@@ -1,4 +1,4 @@
-"""`make redis-suites` runs the unchanged test suites of redis-py, django-redis and limits against three nodes.
+"""`.ci/nightly redis-suites` runs the unchanged test suites of redis-py, django-redis and limits against three nodes.
 
 The suites come from the source packages of the installed versions. They flush whatever listens at Redis's default port,
 so they run only in a new network namespace. Each failure must have a reason in `redis_suites.toml`. A suite
@@ -54,7 +54,9 @@ def _add_plugins(source: Path, suite: dict[str, Any]) -> None:
 
 def _leave_network() -> None:
     if ctypes.CDLL(None).unshare(CLONE_NEWNET):
-        sys.exit("The suites need a network namespace. Run as root, or: unshare --map-root-user make redis-suites")
+        sys.exit(
+            "The suites need a network namespace. Run as root, or: unshare --map-root-user .venv/bin/python -m tools.redis_suites"
+        )
     _run("ip", "link", "set", "lo", "up")
 
 

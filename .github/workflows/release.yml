@@ -39,8 +39,8 @@ jobs:
             3.14
             3.15
       - uses: azure/setup-helm@v5
-      - run: make release PARTS="source wheels image chart site sums"
-      - run: make release-check PARTS=artifacts
+      - run: .ci/release source wheels image chart site sums
+      - run: .ci/release-check artifacts
       # Only the compiled wheels and the image differ between the architectures.
       - uses: actions/upload-artifact@v6
         with:
@@ -67,8 +67,8 @@ jobs:
           path: dist/release
           pattern: ubuntu-*
           merge-multiple: true
-      - run: make release PARTS=sums
-      - run: make publish
+      - run: .ci/release sums
+      - run: .ci/publish
         env:
           GH_TOKEN: ${{ github.token }}
           REGISTRY_USER: ${{ vars.REGISTRY_USER || github.actor }}

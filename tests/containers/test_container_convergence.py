@@ -16,7 +16,7 @@ from zephyr.chaos.live.watch import watching as watched
 pytestmark = [pytest.mark.containers, pytest.mark.nightly, pytest.mark.timeout(900)]
 
 REPETITIONS = int(os.environ.get("ZEPHYRCACHE_REPETITIONS", "1"))
-"""How often one is killed. `make convergence` measures it with more; one shows that it works."""
+"""How often one is killed. `.ci/timed convergence` measures it with more; one shows that it works."""
 NODES = 5
 PAUSE_S = 30.0
 GONE_MAX_S = 40.0

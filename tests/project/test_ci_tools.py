@@ -13,6 +13,7 @@ ROOT = Path(__file__).parents[2]
 TOOLS = "bash cat chmod dirname grep ln mkdir mktemp rm sed setsid sleep tail tar tee touch sort tr".split()  # noqa: SIM905
 """The only programs of this machine that the scripts can use."""
 TESTS_RAN = "make containers ARGS=\n"
+BROWSER_TESTS_RAN = "make test EXTRA=browser ARGS=--tier all:browser --numprocesses 2  tests/api tests/end_to_end\n"
 ANSWERS = "exit 0"
 FAILS = "exit 1"
 RUNS_CONTAINERS = """
@@ -83,11 +84,9 @@ def assert_cannot_run(done: subprocess.CompletedProcess[str], why: str) -> None:
         ("browser", {}, "apt-get could not install chromium fonts-dejavu-core"),
         ("browser", {"id": "echo 1000"}, "only root can install chromium fonts-dejavu-core"),
         ("browser", {"chromium": FAILS}, "the installed Chromium does not run"),
-        ("clients", {"curl": ANSWERS}, "apt-get could not install nginx-light haproxy"),
         ("containers", {"docker": FAILS}, "dockerd does not start on this machine"),
         ("kind", {}, "kind, kubectl or Helm is missing"),
         ("kubernetes", {"micromamba": FAILS}, "micromamba could not install Helm and Kubernetes"),
-        ("monitoring", {"promtool": ANSWERS}, "apt-get could not install prometheus"),
         ("workflows", {}, "actionlint is missing, and micromamba did not install it"),
     ],
 )
@@ -99,17 +98,16 @@ def test_a_missing_tool_fails_a_script_or_is_listed(run, tmp_path, script, progr
 
 
 @pytest.mark.parametrize("status", [0, 2])
-@pytest.mark.parametrize("script", ["browser", "clients", "containers", "monitoring"])
+@pytest.mark.parametrize("script", ["browser", "containers"])
 def test_with_its_tools_a_script_ends_as_its_tests_do(run, script, status):
-    tools = dict.fromkeys(("google_chrome", "curl", "nginx", "haproxy", "prometheus", "promtool"), ANSWERS)
-    done = run({"CI_MAY_SKIP": "1"}, script, make=f"echo tested; exit {status}", **tools)
+    done = run({"CI_MAY_SKIP": "1"}, script, make=f"echo tested; exit {status}", google_chrome=ANSWERS)
     assert (done.returncode, done.stdout) == (status, "tested\n")
 
 
 def test_a_browser_is_installed_where_there_is_none(run):
     installs = '[ "$1" = update ] || { echo "echo it runs" >"$PATH/chromium"; chmod +x "$PATH/chromium"; }'
     done = run(script="browser", apt_get=installs)
-    assert (done.returncode, done.stdout) == (0, "it runs\nmake browser\n")
+    assert (done.returncode, done.stdout) == (0, f"it runs\n{BROWSER_TESTS_RAN}")
 
 
 def test_an_engine_that_is_not_running_is_started(run, tmp_path):

@@ -138,7 +138,7 @@ def test_the_workflow_builds_every_part_and_tries_the_files():
     steps = workflow("release")["jobs"]["build"]["steps"]
     parts = re.search(r'^run_parts "(.*?)"', (ROOT / ".ci/release").read_text(), re.MULTILINE)[1]
     commands = [step["run"] for step in steps if "run" in step]
-    assert commands == [f'make release PARTS="{parts}"', "make release-check PARTS=artifacts"]
+    assert commands == [f".ci/release {parts}", ".ci/release-check artifacts"]
 
 
 def test_all_jobs_of_both_tiers_block_publishing_except_the_advisory_ones():

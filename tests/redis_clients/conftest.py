@@ -1,4 +1,4 @@
-"""Clusters for Redis's client libraries. `.ci/redis` installs the libraries and runs these tests."""
+"""Clusters for Redis's client libraries. `.ci/run clients` installs the libraries and runs these tests."""
 
 import pytest
 

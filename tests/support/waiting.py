@@ -18,7 +18,7 @@ NEVER = f"{NEVER_S:.0f}s"
 POLL_FIRST_S, POLL_MAX_S = 0.001, 0.05
 """The pause between two polls doubles, so short waits end promptly and long ones cost little."""
 IS_TIMED = os.environ.get("ZEPHYRCACHE_TIMED") == "1"
-"""Whether this run is a measurement on a quiet machine, such as `make etcd-faults` or `make convergence`."""
+"""Whether this run is a measurement on a quiet machine, such as `.ci/timed etcd-faults` or `.ci/timed convergence`."""
 
 
 def promised(seconds: float) -> float:

@@ -1,6 +1,6 @@
 """`/debug` in a real browser, on real clusters: the view of a person while nodes and etcd are killed.
 
-Run by `make browser`, never beside tests that create containers or networks: when an address of the machine changes,
+Run by `.ci/browser`, never beside tests that create containers or networks: when an address of the machine changes,
 Chromium aborts what it is loading (ERR_NETWORK_CHANGED), and the page does not start.
 """
 

@@ -2,7 +2,7 @@
 
 The promises are about defaults and long faults, and those tests run at night; where less can show that it works,
 there is a short version; a wiped etcd is in test_cluster.py, too, and one that lost its leader in
-test_etcd_matrix.py. `make convergence` runs the long ones and prints their figures.
+test_etcd_matrix.py. `.ci/timed convergence` runs the long ones and prints their figures.
 """
 
 import asyncio
@@ -29,7 +29,7 @@ from zephyr.chaos.live.watch import watching as watched
 from zephyr.local.etcd import EmbeddedEtcd
 
 REPETITIONS = int(os.environ.get("ZEPHYRCACHE_REPETITIONS", "1"))
-"""How often a fault is repeated. `make convergence` measures with more; one shows that it works."""
+"""How often a fault is repeated. `.ci/timed convergence` measures with more; one shows that it works."""
 MEASURED_MIN = 10
 """From so many repetitions on, p50 and p99 are compared with the promise; fewer, on a busy machine, show little."""
 NODES = 5
@@ -45,7 +45,7 @@ def chaos(*values: object, timeout_s: float = 240) -> object:
 
 
 def short(*values: object) -> object:
-    """Return the parameters of a short version, left out by `make convergence`."""
+    """Return the parameters of a short version, left out by `.ci/timed convergence`."""
     return pytest.param(*values, id="short")
 
 

@@ -1,4 +1,4 @@
-"""The Django backend against a real node. `make django-suite` runs Django's own tests on it."""
+"""The Django backend against a real node. `.ci/nightly django-suite` runs Django's own tests on it."""
 
 import asyncio
 import enum
