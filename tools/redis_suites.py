@@ -54,9 +54,7 @@ def _add_plugins(source: Path, suite: dict[str, Any]) -> None:
 
 def _leave_network() -> None:
     if ctypes.CDLL(None).unshare(CLONE_NEWNET):
-        sys.exit(
-            "The suites need a network namespace. Run as root, or: unshare --map-root-user .venv/bin/python -m tools.redis_suites"
-        )
+        sys.exit("The suites need a network namespace. Run as root, or under `unshare --map-root-user`")
     _run("ip", "link", "set", "lo", "up")
 
 

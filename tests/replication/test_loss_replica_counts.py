@@ -1,4 +1,4 @@
-"""A copy carries its completeness byte: a smaller ring or a restart improves neither its completeness level nor its replica count."""
+"""A smaller ring or a restart improves neither the completeness level of a copy nor its replica count."""
 
 import pytest
 

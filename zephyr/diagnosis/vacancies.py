@@ -1,8 +1,8 @@
 """Tells which dead members are still down after the cluster has healed, and which have been replaced.
 
-The nodes remember deaths and arrivals (`zephyr.node.member_changes`). A death is a vacancy until its member is back, or until
-a node that started later takes its place. Each such node fills one vacancy: that of its own name, or else the latest.
-What becomes of that node later is a matter of its own. Evicting a dead member fills nothing.
+The nodes remember deaths and arrivals (`zephyr.node.member_changes`). A death is a vacancy until its member is back, or
+until a node that started later takes its place. Each such node fills one vacancy: that of its own name, or else the
+latest. What becomes of that node later is a matter of its own. Evicting a dead member fills nothing.
 
 A member that has saved its state and lost its place leaves a vacancy too, for as long as it is expected back.
 

@@ -10,6 +10,6 @@ Start with `reconciler`, which looks up each member in the table of `policy`, an
 - Between peers: `exchange` spreads the record, `progress` tracks which ring each member uses, and `trust` keeps
   clusters apart.
 - Operators: `admin_commands`, `replication_config`, `upgrade`.
-- Planned restarts: `restarts` has the state table, and `stopping`, `concurrent_records`, `absences` and `warm_restart` the
-  details.
+- Planned restarts: `restarts` has the state table, and `stopping`, `concurrent_records`, `absences` and `warm_restart`
+  the details.
 """

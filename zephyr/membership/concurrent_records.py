@@ -1,8 +1,13 @@
-"""Upholds a full stop against a concurrent record: a ring record that another member has made without knowing of the stop.
+"""Upholds a full stop against a *concurrent* ring record: one that another member has made without knowing of the stop.
+
+The invariant: once a node has saved its data for a full stop, the record that wins contains that stop.
 
 A node that cannot reach etcd records a full stop by itself, while others may still write to etcd. The nodes that use
-such a stop save and exit, so it cannot be taken back. If a concurrent record has the higher version, the stop is therefore added to
-the concurrent record. All nodes derive the same record.
+such a stop save and exit, so it cannot be taken back. If a concurrent record has the higher version, the stop is
+therefore added to that record. All nodes derive the same result.
+
+For example, n1 has lost etcd, gets a signal, and makes record 8 with the stop. Meanwhile n2 writes its own record 8 to
+etcd, to add n4. That one wins, so n1 would seem to have crashed. `uphold_stop` returns it with the stop added.
 """
 
 import dataclasses
@@ -14,7 +19,7 @@ from zephyr.ring.record import RingRecord
 
 
 def uphold_stop(stop: RingRecord, other: RingRecord, own_id: NodeId) -> RingRecord:
-    """Return the other record, with the full stop if it is a concurrent record that still writes to this member in the stop's ring.
+    """Return `other`, with the full stop added if the two are concurrent and `own_id` still holds its data in `other`.
 
     A record of the same number cannot follow the stop. Neither can a change that still reads from the stop's ring,
     because the stop ends only when all have returned or some have lost their places. The caller has not returned.

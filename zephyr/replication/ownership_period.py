@@ -1,8 +1,13 @@
-"""A replica's ownership period: since when it has owned a slot without a break, and so knows that slot's Paxos rounds.
+"""Since when a replica has owned a slot without a break, and so has seen the Paxos rounds of that slot.
 
-A lineage query relies on any two majorities having an owner in common (`zephyr.replication.paxos.lineage`). That holds
-across a change of the ring for owners that were in every group before it. So the removal of a dead member does not make
-the survivors forget, and writes that compete at that moment still learn their outcome.
+A lineage query asks a majority of a slot's owners whether a round has run (`zephyr.replication.paxos.lineage`). The
+answer is right only if that majority shares an owner with the majority that took part in the round. Within one ring,
+any two majorities do. Across a change of the ring, they do if the owners that answer were owners before it too, and
+would have been a majority there.
+
+For example, n1, n2 and n3 own a slot, and n3 dies and is replaced by n4. n1 and n2 were a majority before and after, so
+their period reaches back beyond the change, and writes that compete at that moment still learn their outcome. The
+period of n4 begins with the change.
 """
 
 from typing import Final, NamedTuple
@@ -49,7 +54,11 @@ class OwnershipPeriod:
         self._version = version
 
     def began_for(self, node_id: NodeId, slot: int) -> Version:
-        """Like `began`, as far back as a majority of owners like this one was a majority of each group."""
+        """Return the version above which the owner `node_id` can answer for all rounds of a slot.
+
+        That is `began`, or the beginning of an earlier period. An earlier period counts if the node owned the slot in
+        all of its rings, and if as many owners as make a majority now were more than half of the owners then.
+        """
         began = self.began
         for period in reversed(self._earlier):
             majority = min([min(ring.owners_per_slot // 2 + 1, len(ring.owners(slot))) for ring in self._rings])

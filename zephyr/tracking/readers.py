@@ -159,7 +159,7 @@ class TrackingReader:
         self._queue_all()
 
     def name(self, key: Key) -> None:
-        """Queue a key's invalidation. Without BCAST none is dropped, because its copy or tracked read had memory for it."""
+        """Queue a key's invalidation. Without BCAST none is dropped: its copy or tracked read had memory for it."""
         name = key_name(key)
         if self.is_closed or name in self._due or (self.is_broadcast and self._is_all_due):
             return

@@ -82,7 +82,7 @@ class TrackingTable:
         return entry
 
     def name_after(self, tracked_read: TrackedRead, read: TrackedEntry) -> None:
-        """Remember a read that did not fit into its tracked read, only to invalidate its key by name after the reply."""
+        """Remember a key for which a `TrackedRead` had no room, only to invalidate it by name after the reply."""
         if not self._makes_room(read):
             return
         copies = self.forgotten.of(tracked_read)

@@ -1,6 +1,7 @@
 """Answers the questions by which a node checks its older values at cluster version 10.
 
-Nodes of release 0.10 ask all three. This release asks `CheckSavedKeys` and `CheckKeys` (`zephyr.version_10.stale_values`).
+Nodes of release 0.10 ask all three. This release asks `CheckSavedKeys` and `CheckKeys`
+(`zephyr.version_10.stale_values`).
 
     Vouch           after a start with a state file: do you have these keys, in your store or in your own file?
     AskForgotten    after a pause or a removal: in which slots may you have forgotten a deletion since?

@@ -20,7 +20,7 @@ PACKAGES = "from importlib.metadata import distributions; print(*sorted(item.nam
 BLOCKING = """
 import pkgutil, importlib, zephyr_client
 for module in pkgutil.walk_packages(zephyr_client.__path__, "zephyr_client."):
-    if module.name.split(".")[1] not in ("asynchronous", "_connector", "_loop_driver", "django", "otel"):
+    if {"asynchronous", "connector", "loop_driver", "django", "otel"}.isdisjoint(module.name.split(".")):
         importlib.import_module(module.name)
 with zephyr_client.Client(sys.argv[1], timeout=60) as cache:
     cache.set("lone", "v", ttl="1m")

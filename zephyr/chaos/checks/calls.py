@@ -20,7 +20,7 @@ READS = frozenset([
     "watch", "holds", "outlives",
 ])  # fmt: skip
 MOVES = frozenset(["rename", "renamenx", "copy", "copyover"])
-"""Their argument is a second key. A history has only their claims about each key (`zephyr.chaos.sim.clients.move_client`)."""
+"""Their argument is a second key. A history has only their claims (`zephyr.chaos.sim.clients.move_client`)."""
 SHOWN_CHARACTERS_MAX = 200
 """Limit of an argument in the text of a call."""
 PLAIN_WRITES = frozenset(["set", "delete"])

@@ -4,7 +4,7 @@ Waiting for each address in each round would take minutes. So when the client ha
 a *health probe*: it probes all addresses at once, each on a new connection, and repeats that while a request waits. Any
 response ends the health probe, whatever its status, and whichever request it belongs to.
 
-    the last attempt     the health probe                                      the request
+    the last attempt     the health probe                                   the request
     has not timed out    in any state                                       goes on
     has timed out        has ended, or has room for another attempt         goes on
     has timed out        has less time left than an attempt may take        waits for it

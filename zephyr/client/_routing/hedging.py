@@ -132,7 +132,7 @@ class CheckBudget:
 
 
 class LookBudget:
-    """A token bucket for the looks for fill leases that may have landed late. Overload leaves many of them unsettled."""
+    """A token bucket for the looks for fill leases that may have landed late. Overload leaves many of those."""
 
     def __init__(self) -> None:
         self._tokens = SAVED_LOOKS_FIRST

@@ -15,7 +15,8 @@ Each attempt is hedged: after a silence, a second node is asked too.
 
 Writes are not hedged, but `zephyr.client._routing.write_watch` finds a silent node by them too.
 
-A *refresh* runs in the background. It fetches the slot map if the ring has changed, and asks new addresses who they are.
+A *refresh* runs in the background. It fetches the slot map if the ring has changed, and asks new addresses who they
+are.
 """
 
 from __future__ import annotations

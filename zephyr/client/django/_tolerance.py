@@ -1,14 +1,15 @@
 """The option `ignore_exceptions` of the Django backend: an outage, or a value that is too large, is only a miss.
 
-A slow failure opens a circuit breaker of `zephyr.client._routing.circuit_breaker`: that of the reads, or that of the writes.
+A slow failure opens a circuit breaker of `zephyr.client._routing.circuit_breaker`: that of the reads, or that of the
+writes.
 
     open breaker     a read                                            a write
     the reads'       is a miss at once                                 is brief
     the writes'      is brief if no address has answered since         is brief
 
-A *brief* call ends after half a second, unless some address answers (`zephyr.client._routing.health_probe`). Writes never bypass
-the cluster without asking: a deletion that was not even tried would leave an old value behind, although the cluster
-may be back. Errors of the setup, such as a wrong token, are raised.
+A *brief* call ends after half a second, unless some address answers (`zephyr.client._routing.health_probe`). Writes
+never bypass the cluster without asking: a deletion that was not even tried would leave an old value behind, although
+the cluster may be back. Errors of the setup, such as a wrong token, are raised.
 """
 
 from __future__ import annotations

@@ -61,7 +61,7 @@ class RangePage(Message):
     must_split: bool = False
     """Whether the caller must ask for the children of the next range."""
     completeness: bytes = b""
-    """On request, the completeness byte of the source's copy for each complete range (`zephyr.replication.loss.completeness`)."""
+    """On request, a completeness byte for each complete range (`zephyr.replication.loss.completeness`)."""
     loss_report: bytes = b""
     """With the completeness levels, the source's newest report of lost data."""
     states: bytes = b""
@@ -113,7 +113,7 @@ class RestoreCopies(Message):
 
 
 class ConfirmValues(Message):
-    """Ask another owner what it knows of the keys of some unverified values (`zephyr.replication.repair.value_check`)."""
+    """Ask another owner about the keys of some unverified values (`zephyr.replication.repair.value_check`)."""
 
     keys: Annotated[tuple[Key, ...], Meta(max_length=PAGE_KEYS_MAX)]
     versions: bytes

@@ -1,14 +1,22 @@
-"""Grades say how complete one owner's copy of a slot is. The completeness levels of all owners show whether data may be lost.
+"""How complete one owner's copy of a slot is, and whether the copies of all owners together have every write.
 
-This is quorum intersection. A write is on W of the N owners, so any N - W + 1 complete copies have every write. All N
-copies have it even if they are thinned, because an owner gives up a copy for want of memory only if another has one.
+The invariant is quorum intersection. An acknowledged write is on W of the N owners, so any N - W + 1 complete copies
+have every write between them. So do all N copies, even if each lacks some values, because an owner gives up a value
+for want of memory only if another owner has it.
 
-A completeness level holds only among so many owners: one complete copy of three is not enough, even if the ring now has one member.
-So a copy also has a *spread*, the number of owners among which its writes may lie. A larger ring raises the replica count.
-Only an audit lowers it, or raises the completeness level. A restart does neither, because the state file has both.
+Each copy therefore carries two numbers:
 
-Grades travel between peers and in state files, so their numbers are fixed. They travel as a *completeness byte*: one byte with the
-completeness level in its three lowest bits, and the replica count in the others.
+- Its *level*, from `EMPTY` to `COMPLETE`.
+- Its *replica count*: the N among which the writes of the slot may lie. This can exceed the present number of owners.
+
+For example, n1, n2 and n3 own a slot, and W is 2. n2 and n3 die, and the ring shrinks to n1. The copy of n1 is
+complete, but a write may have reached only n2 and n3. Its replica count is still 3, so `judge` says "at-risk".
+
+A larger ring raises the replica count. Only an audit (`zephyr.replication.loss.audit`) lowers it, or raises the level.
+A restart changes neither, because the state file has both.
+
+Both numbers travel between peers and in state files as one *completeness byte*, with the level in its three lowest
+bits and the replica count in the others. So the numbers of the levels are fixed.
 """
 
 from typing import Final, Literal, TypeAlias
@@ -42,7 +50,7 @@ def level_in(completeness_byte: int) -> int:
 
 
 def replica_count_in(completeness_byte: int) -> int:
-    """Return the replica count of a completeness byte. It is 0 if none is known: the completeness level then holds in the present ring."""
+    """Return the replica count, or 0 if none is known. The level then holds among the owners of the present ring."""
     return completeness_byte >> _LEVEL_BITS
 
 
@@ -52,7 +60,7 @@ def has_data(level: int) -> bool:
 
 
 def judge(levels: list[int], write_quorum: int, *, is_restart: bool, replica_count: int = 0) -> Verdict:
-    """Judge a slot by the completeness levels of all its owners. If the `replica_count` is larger, the further owners count as empty.
+    """Judge a slot by the levels of all its owners. If `replica_count` is larger, the further ones count as empty.
 
     Copies that were left out after a ring change did not cause a loss in that change, but count at a later restart.
     """

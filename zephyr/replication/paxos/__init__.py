@@ -23,11 +23,13 @@ a batch of updates, and plain writes change the same keys without Paxos. Start w
     lineage        finds out whether a contested plain write has been applied
     late_writes    decides whether a write may still be applied after its deadline
 
-These let a coordinator take an update from a silent owner. Start with `takeover`.
+These let a coordinator take an update from a silent owner. Start with `takeover`. A *forward* is one attempt of a
+coordinator to hand an update to an owner.
 
     abstention     keeps a proposer's own vote, so that concurrent rounds leave nothing in doubt
-    forwards         has the formats of a forward's id, and of the receipts in an accept
-    offered        follows a forward at its coordinator
+    forward_ids    has the formats of a forward's id, and of the receipts in an accept
+    forwarded_update
+                   follows a forward at its coordinator
     witness        serves accepts with receipts, and fences
     receipts       is the witness's bounded table
     takeover       asks the witnesses, and decides

@@ -1,8 +1,9 @@
 """Abstention: while a proposer waits for its first acknowledgement, its replica promises nothing to concurrent rounds.
 
-The proposer stores its record last. A promise to a concurrent round before then would cost it its own vote, and leave its
-proposal in doubt. With that vote safe and three owners, one acknowledgement decides a round, and two refusals prove
-that nobody has the record. So concurrent rounds cause retries, and no unknown outcomes (docs/internals/write-protocol.md).
+The proposer stores its record last. A promise to a concurrent round before then would cost it its own vote, and leave
+its proposal in doubt. With that vote safe and three owners, one acknowledgement decides a round, and two refusals prove
+that nobody has the record. So concurrent rounds cause retries, and no unknown outcomes
+(docs/internals/write-protocol.md).
 """
 
 from math import inf

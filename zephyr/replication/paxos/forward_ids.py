@@ -1,7 +1,7 @@
 """Forwards: their ids, and the receipts that an accept carries for them (docs/internals/write-protocol.md#takeover).
 
-A *forward* is one attempt to hand an update. It names its *witnesses*: the other owners that its coordinator can reach.
-Its id has 16 bytes, and the ids of one series rise:
+A *forward* is one attempt of a coordinator to hand an update to the owner that will propose it. It names its
+*witnesses*: the other owners that the coordinator can reach. Its id has 16 bytes, and the ids of one series rise:
 
     0..8    48 bits of the coordinator's wall clock in unix ms, and a counter
     8..16   the series. Each process has its own, and begins another if its clock is set back

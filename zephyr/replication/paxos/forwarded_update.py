@@ -1,8 +1,8 @@
 """The coordinator's side of a forward: it ends with the owner's reply, or with a takeover.
 
-the forward is   when                                                   the update waits for
+the forward is when                                                   the update waits for
 open           it has been sent                                       the owner
-doubted        the owner is silent                                    the owner or the takeover, whichever decides
+overdue        the owner is silent                                    the owner or the takeover, whichever decides
 lost           the owner is gone, or cannot tell the outcome itself   the takeover. Undecided, it ends as unknown
 closed         its fate is known. A reply to it is now ignored        nothing, or its next forward
 """
@@ -36,7 +36,10 @@ class ForwardContext:
 
 
 class ForwardedUpdate(QueuedUpdate):
-    """The part of an update that follows its forwards. An owner that passes a forward on leaves it to the coordinator."""
+    """The part of an update that follows its forwards.
+
+    Only the coordinator does that. An owner that delegates a forward to a later owner keeps no state for it.
+    """
 
     def __init__(
         self,

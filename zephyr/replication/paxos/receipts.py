@@ -1,6 +1,6 @@
 """What a witness remembers of recent forwards, in bounded memory.
 
-    the forward's id       an accept with it   a fence of it
+    the forward's id     an accept with it   a fence of it
     has a receipt        is served           returns the receipt
     is fenced            is refused          holds
     is unknown           is served           holds from now on

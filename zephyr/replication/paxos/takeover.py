@@ -4,7 +4,7 @@
     have all fenced it                                 has had no effect   ends as `withdrawn`: it is forwarded again
     are a write quorum of votes for one ballot         was applied         ends as `chosen`, with the reply
     have any other receipt                             may be applied      is `confirming` the highest ballot
-    have none, and one is silent or has forgotten      may be applied      waits, or ends as `no-fence_reply`
+    have none, and one is silent or has forgotten      may be applied      waits, or ends as `no-testimony`
 
 A *confirmation* is an update that names a ballot. It succeeds if Paxos has chosen a descendant of that record.
 Until the takeover has ended, and after an undecided one, the proposer's own reply still counts.

@@ -8,7 +8,7 @@
     backing off   the end of a pause, or another ring                        the end of the pause
     preparing     the promises of a quorum                                   the read
     evaluating    memory, time, a lineage query, or its next time slice      the read and the query
-    recovering    memory, time, or a lineage query about concurrent rounds              the same, and the in-doubt proposal
+    recovering    memory, time, or a lineage query about concurrent rounds   the same, and the in-doubt proposal
     accepting     the acknowledgements of a quorum                           the read and the proposal
 
 Each state ends in time by itself, and nothing else changes it. So no reply and no timer finds a round in another state
@@ -55,7 +55,7 @@ TRANSITIONS: Final[dict[Name, dict[Name, str]]] = {
     },
     "accepting": {
         "ended": "a quorum has the record, there is no quorum, or no retry is left",
-        "ready": "no peer confirms the fast path, an offer is fenced, or the ring has changed",
+        "ready": "no peer confirms the fast path, a forward is fenced, or the ring has changed",
         "backing off": "a concurrent round has a higher ballot, or the ring is about to change",
     },
     "ended": {},
@@ -68,8 +68,8 @@ TakeoverName: TypeAlias = Literal[
 
 TAKEOVER_TRANSITIONS: Final[dict[TakeoverName, dict[TakeoverName, str]]] = {
     "fencing": {
-        "withdrawn": "all witnesses have fenced the offer",
-        "chosen": "a write quorum has voted for one ballot, under the offer's ring",
+        "withdrawn": "all witnesses have fenced the forward",
+        "chosen": "a write quorum has voted for one ballot, under the forward's ring",
         "confirming": "there is a receipt, but no such quorum",
         "answered": "the proposer has replied after all",
         "long-reply": "the reply was too long for its receipt",

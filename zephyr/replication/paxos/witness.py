@@ -1,4 +1,4 @@
-"""The witness: an acceptor that keeps a receipt for each forward in an accept, and refuses the forwards that are fenced.
+"""The witness: an acceptor that keeps a receipt for each forward in an accept, and refuses fenced forwards.
 
 No copy of a proposal exists before a witness has its receipts. So a forward that all its witnesses have fenced has had
 no effect, and never will (`zephyr.replication.paxos.takeover`).

@@ -6,7 +6,7 @@ rebalancing, sources, cleanup            new owners fetch their slots, and forme
 transfer, range_pages, pairs             the paged copying that anti-entropy and rebalancing share
 slot_check, own_slots                    the check that makes a fetched slot count
 verification                             how anti-entropy verifies slots
-value_check, value query                      the check of single values that are unverified
+value_check, value_query                 the check of single unverified values
 restore, saved_pages, saved_cutoff       the loading of a state file after a warm restart
 retention/                               which copies the owners of a full cache keep
 """

@@ -1,4 +1,4 @@
-"""A value query asks the other owners about single values, page by page. Its `QueryRules` chooses the values, and decides.
+"""A value query asks the other owners about single values, page by page. `QueryRules` choose them, and decide.
 
 The values come from a search of some slots, in time slices, or are copies that wait outside the store. One page is
 under way at a time. An owner that does not answer is left out for a while, so that it delays only one page.

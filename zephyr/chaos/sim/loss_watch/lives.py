@@ -126,7 +126,7 @@ class Life:
         simulation = self._simulation
         return [host for host, it in simulation.nodes.items() if simulation.is_running(host) and it.signalled_s == inf]
 
-    # --- sync state: `record` is the newest -----------------------------------------------------------------
+    # --- sync state: `record` is the newest ---------------------------------------------------------------
 
     def sync_state(self, slot: int, record: RingRecord | None) -> SyncState:
         """Return how far its copy of a slot can be trusted, or that in its file."""

@@ -1,6 +1,6 @@
 """Says how far an owner's copy of a slot can be trusted, from the starts, stops and removals that the watch has seen.
 
-    sync state   the owner
+    state      the owner
     IN_SYNC    has had the slot in sync since its process started, or has a current file of a recorded full stop
     SAVED      has a current file of another stop, and has not caught up since its start
     NONE       was removed, has lost its process without a current file, or is still fetching the slot
