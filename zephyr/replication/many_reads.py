@@ -32,8 +32,8 @@ from zephyr.replication.routes import HEDGE_DELAY_MAX_S
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import VERSION_BYTES, record_expanded_bytes, record_is_valid
 
-VALUES_BYTES_MAX: Final = 2 << 20
-"""Limit of the values that one job holds, as long as they will be when they are expanded."""
+VALUES_BYTES_MAX: Final = 1 << 20
+"""Limit of the values that one job holds, by their expanded length. Its caller expands them all in one turn."""
 _READ_KEYS: Final = int(Operation.READ_KEYS)
 _ReadRecord: Final = ReadRecord
 _ReadVersion: Final = ReadVersion
