@@ -31,9 +31,9 @@ def text_of(path: bytes) -> str:
 def references(path: bytes) -> set[str]:
     """Return the paths that a browser loads because of a file."""
     text = text_of(path)
-    found = re.findall(r'(?:href|src)="(/debug/page/[^"]+)"', text)
+    found = re.findall(r'(?:href|src)="((?:debug/)?page/[^"]+)"', text)
     found += re.findall(r'\bimport ?\{[^}]+\} ?from ?"([^"]+)";', text)
-    assert len(found) == len(re.findall(r"\bimport\b ?[{*\"(]", text)) + text.count('="/debug/page/')
+    assert len(found) == len(re.findall(r"\bimport\b ?[{*\"(]", text)) + len(re.findall(r'="[/\w]*page/', text))
     return {urljoin(path.decode(), name) for name in found}
 
 
@@ -105,12 +105,10 @@ async def test_a_file_in_the_browsers_cache_is_not_sent_again():
             assert again.headers["content-security-policy"] == first.headers["content-security-policy"]
             assert "content-type" not in again.headers
         assert (await client.ask("GET", "/debug", If_None_Match='"other"')).status == 200
-        assert len({(await client.ask("GET", path.decode())).headers["etag"] for path in SERVED}) == len(SERVED) - 1, (
-            "each file has its own, and the page stands at two paths"
-        )
+        assert len({(await client.ask("GET", path.decode())).headers["etag"] for path in SERVED}) == len(SERVED)
         head = await client.ask("HEAD", "/debug")
         assert {**head.headers, "date": ""} == {**first.headers, "date": ""}
-        assert (await client.ask("GET", "/debug/?from=a-bookmark")).body == first.body
+        assert (await client.ask("GET", "/debug?from=a-bookmark")).body == first.body
         assert (await client.ask("POST", "/debug", b"")).headers["allow"] == "GET, HEAD"
 
 

@@ -65,7 +65,7 @@ ORDER = Order(7, MOMENT, Decimal("9.90"), Size.SMALL)
 PLAIN = {"text": "grüße", "bytes": b"\x00\xff", "a key/with ?{}%": b""}
 ARGUMENTS = (
     (5, None), (5, True), (5, -7), (5, 1.5), (5, "it's {ü}\\\n"), (5, b"{\xff"), (5, [1, (2, "3")]),
-    (5, {"b": 1, "a": {2, 1}}), (5, frozenset("ab")), (5, "long " * 300), (5, Size.SMALL), (5, MOMENT),
+    (5, {"a": {2, 1}, "b": 1}), (5, frozenset("ab")), (5, "long " * 300), (5, Size.SMALL), (5, MOMENT),
     (5, MOMENT.date()), (5, dt.timedelta(hours=1)), (5, Decimal("9.90")), (5, uuid.UUID(int=7)), (6, ORDER),
     (6, Point(1, 2)), (6, Row(1, b"a")), (6, Picture(name="a", data=b"b")), (6, Login("ann", "hidden")),
     (6, pydantic.SecretStr("hidden")), (7, PurePosixPath("/a/b")), (7, ipaddress.ip_network("192.0.2.0/24")),

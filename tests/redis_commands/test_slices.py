@@ -116,7 +116,8 @@ def test_a_limit_in_a_late_slice_changes_nothing_and_is_the_reply_to_all(filled,
     shorten_slices(monkeypatch)
     replies = key.block([words("zremrangebyrank 0 500"), words("zrandmember -100000"), words("zcard")])
     assert len(key.works) > 2
-    assert replies == [Error("ERR too much work for one atomic step; nothing was changed")] * 3
+    advice = "send fewer commands on this key in one transaction or script, or keep its value smaller"
+    assert replies == [Error(f"ERR too much work for one atomic step; {advice}; nothing was changed")] * 3
     assert key.record == filled["zset"].record
 
 

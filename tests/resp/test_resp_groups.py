@@ -301,7 +301,8 @@ async def test_a_read_of_a_long_collection_in_a_group_lets_the_loop_turn(redis, 
     monkeypatch.setattr(Glob, "matches", note)
     monkeypatch.setattr("zephyr.api.resp.pace.SLICE_S", -1)
     replies = await redis(*before, "SSCAN {t}s 0 MATCH 7", *["EXEC"] * bool(before))
-    assert (replies[-1][-1] if before else replies, events) == ([b"0", [b"7"]], ["turn", "end"])
+    assert (replies[-1][-1] if before else replies) == [b"0", [b"7"]]
+    assert events in (["turn", "end"], ["turn", "turn", "end"])  # An owner may try one slice of it first.
 
 
 async def test_a_read_of_many_groups_holds_only_a_wave_of_their_records(served, redis, monkeypatch):

@@ -71,9 +71,10 @@ async def test_reads_that_share_a_request_each_get_the_error_of_a_reply_that_is_
         redis = await served.connect()
         for number in range(24):
             assert await redis([b"sadd", b"huge", b"%02d" % number * 450_000]) == 1
-        alone = await redis(f"{command} huge small")
+        line = f"{command} huge {'huge' if command == 'sinter' else 'small'}"
+        alone = await redis(line)
         assert "exceed" in alone
-        assert await redis(*[f"{command} huge small"] * 3, "scard huge") == [alone] * 3 + [24]
+        assert await redis(*[line] * 3, "scard huge") == [alone] * 3 + [24]
 
 
 @pytest.mark.parametrize("name", ["rename", "renamenx"])

@@ -151,7 +151,7 @@ def members_that_need(file):
     """Run a supervisor whose members only read a file at their start, as real ones read their secrets."""
     program = f"""
 import signal, zephyr.cli
-def member(settings, **_):
+def member(*_, **__):
     if not os.path.exists({str(file)!r}):
         return 64
     os.write(2, b"serving\\n")

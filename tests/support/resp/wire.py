@@ -88,6 +88,8 @@ class Served:
 
     def submit(self, request, moment, done):
         key = getattr(request, "key", None)
+        if not self.holding.isdisjoint(keys := getattr(request, "keys", ())):
+            return Outcome(replies=[None] * len(keys))  # All are undecided, so each key gets a read that can be held.
         self.asked.append(key)
         if key in self.failing:
             return Outcome(self.failing[key], "by the test")
