@@ -73,7 +73,7 @@ class ExitDetector:
     def on_refused(self, event: PeerRefused, now: Instant) -> None:
         """Weigh the evidence against a member whose port refused a connection."""
         record = self._table.members.get(event.node_id)
-        # One process may have had several epochs during its connection. Only the last one counts.
+        # A process takes a new epoch when it returns from a verdict of death, so one connection can span several.
         if record is None or record.member.epoch not in (event.epoch, record.ended_epoch):
             return
         is_reported = record.live_index < 0 or self._own.member.id in record.exit_observers
@@ -99,7 +99,7 @@ class ExitDetector:
             return
         record.exit_sequence = sequence = self._pings.ping(record)
         self._open[sequence] = record.member.id
-        # A node that reads late waits longer, because it would otherwise take its own delay for silence.
+        # An overloaded node waits longer, because it would otherwise take its own delay in reading for silence.
         wait_s = max(EXIT_UNANSWERED_MIN_S, EXIT_ROUND_TRIPS * record.rtt_s) * (1 + self._health.score)
         self._timers.at(now.monotonic_s + wait_s, self._ping_due, (record, sequence))
         self._timers.at(now.monotonic_s + EXIT_PING_REMEMBERED_S, self._ping_over, sequence)

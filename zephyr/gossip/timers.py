@@ -41,6 +41,6 @@ class Timers:
                 action(argument, now)
 
     def shift(self, gap_s: float) -> None:
-        """Move all timers by a pause of this process."""
+        """Postpone all timers after this process was paused, so that the pause does not count as peers' silence."""
         self._heap[:] = [(at_s + gap_s, serial, action, argument) for at_s, serial, action, argument in self._heap]
         self.next_s += gap_s

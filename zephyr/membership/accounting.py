@@ -59,7 +59,7 @@ class MemberAccounting:
         facts = {place.id: self._facts(place, stopped, machines) for place in silent}
         unexplained = [place for place in silent if not facts[place.id]]
         effects = self._ask_for_list(now) if unexplained and self._settings.join_lists_all == "on" else []
-        # The list has one address for each machine. Where a process answers, the machine runs, and so may the others.
+        # The orchestrator lists machines, not processes. If one process of a machine answers, its others may run too.
         for node_id in self._unlisted([place for place in unexplained if place.machine not in machines], now):
             facts[node_id].add("unlisted")
         gone = {node_id for node_id, known in facts.items() if account_for(known) == "gone"}
@@ -116,7 +116,8 @@ class MemberAccounting:
         """Return those of these members that the orchestrator no longer runs.
 
         A listed address at which no member is known may be the new address of any of them. So for each such address,
-        one more machine counts as listed. Those with the lowest ids do, because they would win a tie.
+        one more machine counts as listed. The machines with the lowest ids are assumed to be those, which is the
+        cautious choice: in an even split, the side with the lowest id has the majority.
         """
         if not places or self._settings.join_lists_all != "on":
             return []

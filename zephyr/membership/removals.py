@@ -89,7 +89,7 @@ class MemberRemovals:
         return all(status is not None and status.member.state == "leaving" for status in former)
 
     def _may_share_stop(self, node_id: NodeId) -> bool:
-        """Return whether a member may have saved in a full stop that this node has missed, and is about to join.
+        """Return whether a member may have saved in a full stop of which this node, stopping too, has not heard yet.
 
         Only a member that goes on serving knows that there is no such stop, so the removal is left to those.
         """
@@ -121,8 +121,8 @@ class MemberRemovals:
         last = self._round
         may_remove = not last.was_outvoted and self._majority.has_enough_answers(last.asked_s)
         still = [item for item in silent if item in last.silent and not self._liveness.has_acked(item, last.asked_s)]
-        is_open = not may_remove or not last.silent.issuperset(silent) or not still
-        if is_open and not self._turns.wait_until(last.asked_s + ASK_AGAIN_S, now):
+        needs_another_round = not may_remove or not last.silent.issuperset(silent) or not still
+        if needs_another_round and not self._turns.wait_until(last.asked_s + ASK_AGAIN_S, now):
             self._round = _PingRound(now.monotonic_s, frozenset(silent), self._majority.is_outvoted)
             self._turns.wait_until(now.monotonic_s + ANSWER_S, now)
             return willing, [], self._progress.ask_now(now, silent=silent)

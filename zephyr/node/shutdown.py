@@ -64,7 +64,7 @@ ASK_MAX_S: Final = 0.25
 QUIET_S: Final = 2.0
 """After this long without news of its handoff, a node pings the new owners. A large cluster probes each one seldom."""
 FINISH_S: Final = 0.25
-"""Time in which all members learn of an absence, and the writes that they began before reach their owners."""
+"""Time in which all members learn of a planned stop, and the writes that they began before reach their owners."""
 ORDER_KEPT_S: Final = 5.0
 """Time for which a node tries to get an operator's full stop into the ring record."""
 _PLANNING: Final = ("running", "deciding", "handing off")
@@ -123,7 +123,8 @@ class Shutdown:
     def is_finishing_writes(self) -> bool:
         """Whether a full stop has begun, and this node must still accept the writes that began before it.
 
-        If the owners stopped one by one, each could end with another version of a busy key, and none would count.
+        If the owners stopped one by one, each could save a different version of a busy key. After the restart, none of
+        those versions would have enough owners to confirm it.
         """
         absence = self._own_absence()
         return absence is not None and absence.is_full_stop and not self._control.ownership.is_retired
@@ -174,7 +175,7 @@ class Shutdown:
         return []
 
     def on_saved(self, event: StateSaved, now: Instant) -> list[Effect]:
-        """Take note that nothing is left to do before the exit."""
+        """Note that the save has ended, and how many keys it lacks. Those make the node exit with an error."""
         unsaved = self._store.items - round(self._store.items * event.saved_share)
         self._is_saving = False
         self._loss = f"its state file lacks about {unsaved} keys: {event.error}" if unsaved else ""
@@ -276,7 +277,8 @@ class Shutdown:
             case "stop ordered":
                 return plan is not None
             case "writes finished":
-                # A script needs this node as an owner to complete. In a full stop, no owner is left for it anyway.
+                # `_finish_pubsub` also waits for running scripts, which may publish and need this node as an owner.
+                # In a full stop, no owner is left for them anyway.
                 return now.monotonic_s >= self._state_ends_s and (self.is_finishing_writes or self._finish_pubsub(now))
             case "store complete":
                 return self._rings.record is self._reconciler.record and not self._restore.is_loading

@@ -1,4 +1,7 @@
-"""What a read concludes from owners that all count and have the same version. Reads of one key and of many share it."""
+"""What a read concludes if the owners that it has asked are in sync, and have the same version of the key.
+
+Reads of one key and of many keys share these functions.
+"""
 
 from zephyr.protocol.keys import Key
 from zephyr.protocol.model import NodeId, Outcome, Version
@@ -16,7 +19,10 @@ def is_agreed(version: Version, best: bytes, mark: Version) -> bool:
 
 
 def is_ghost(store: Store, key: Key, best: bytes, mark: Version) -> bool:
-    """Return whether the owners have no entry, and one has lost it by eviction or expiry. Another may have a copy."""
+    """Return whether the asked owners have no entry, and one has lost it by eviction or expiry.
+
+    An owner that was not asked may then still have a copy.
+    """
     return not best and mark > store.flush_version(key)
 
 

@@ -1,4 +1,4 @@
-"""Reads a group (`zephyr.store.group`), and never misses a key that another node could still show.
+"""Reads a group (`zephyr.store.group`). Once a read has called a key expired, no node returns that key again.
 
 The keys of a group expire inside their record, so no replica leaves a ghost for them. If a coordinator skipped them by
 its own clock, the next read could find them again at a node whose clock is behind. A read that finds an expired key

@@ -1,8 +1,9 @@
 """What a replica remembers of recent plain writes after their records are gone.
 
-A plain write that competes with other writes must find out whether anyone has seen it
-(docs/internals/write-protocol.md). The store cannot tell, because it keeps only the newest record. Versions are unique,
-so no key is needed.
+A *plain write* is a SET or DEL without a condition, which needs no Paxos round. If one loses to a concurrent write, its
+coordinator may send it again under a newer version, but only if no read and no round has seen it. Otherwise it would
+take effect twice (docs/internals/write-protocol.md). The store cannot tell, because it keeps only the newest record, so
+these tables do. Versions are unique, so no key is needed.
 """
 
 from typing import Final
@@ -92,7 +93,10 @@ class WriteHistory:
         return max(self.ownership_period.began_for(node_id, slot), self.origins.forgotten)
 
     def last_unfulfilled(self, key: Key, signature: bytes) -> Version:
-        """Return the highest ballot without this signature whose round may have left a key as it was."""
+        """Return the highest ballot of another connection's round that may have left this key as it was.
+
+        `signature` marks the versions of one client connection (`zephyr.store.signatures`).
+        """
         return max(self.ownership_period.began, self.unfulfilled.not_signed_by(key, signature))
 
     def is_kept_out(self, key: Key, record: bytes, unix_ms: int) -> bool:

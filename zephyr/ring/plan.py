@@ -6,7 +6,7 @@ is pure.
 """
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import Final, NamedTuple
 
 from zephyr.config import SLOTS
@@ -63,7 +63,7 @@ class RebalancePlan:
         return SlotMove(node_id, before, after, gained, lost=before + gained - after)
 
 
-def newcomers(members: Iterable[RingMember], count: int) -> list[RingMember]:
+def newcomers(members: Collection[RingMember], count: int) -> list[RingMember]:
     """Return `count` possible new members of weight 1. Each joins the zone that has the fewest members by then."""
     known = {member.id for member in members}
     zones = Counter(member.zone for member in members) or Counter([""])

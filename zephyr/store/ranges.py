@@ -29,7 +29,10 @@ def key_hash_bytes(key: Key) -> bytes:
 
 
 def key_position(key: Key) -> int:
-    """Return the position of a key. It is the upper half of the hash by which a ghost knows the key."""
+    """Return the position of a key in its slot: bits 32 to 63 of its hash.
+
+    A ghost (`zephyr.store.ghosts`) keeps only the lowest 64 bits, so its range is known without its key.
+    """
     hashed = key_hash_bytes(key)
     return hashed[7] << 24 | hashed[6] << 16 | hashed[5] << 8 | hashed[4]
 
@@ -72,7 +75,7 @@ def range_positions(key_range: int) -> tuple[int, int]:
 
 
 def range_contains(key_range: int, key: Key) -> bool:
-    """Return whether a range has a key of its slot."""
+    """Return whether a key falls into a range. The key must belong to the slot of that range."""
     if key_range < SLOTS:
         return True
     first, end = range_positions(key_range)

@@ -4,7 +4,8 @@
     2 bytes   the format version
     blocks    a header, the states of the slots, any number of pages, snapshots and lists of slots, and an end mark
 
-A block is a prefix of 17 bytes and a payload. All numbers are big-endian. The prefix is:
+A block is a prefix of 17 bytes and a payload. All numbers are big-endian, but the bit set in a list of slots begins
+with its lowest byte. The prefix is:
 
     1 byte    the kind. A reader skips kinds that it does not know
     4 bytes   the length of the payload
@@ -16,7 +17,7 @@ The header is a `Departure` in msgpack, and a page is one of `zephyr.protocol.pa
 have no flushed entries, and the header's ring record has the marks.
 
 The states have the watermarks of each slot (`zephyr.protocol.slot_states`). A file from before cluster version 11 has
-none, and has forgotten everything before it was saved.
+none, so its node counts as having forgotten any deletion from before the save.
 
 A snapshot is the body of a large collection (`zephyr.store.large`), in blocks that follow each other. Each has the
 revision, whether the body is ranked, its start in four bytes, whether it is the last, and a page of the body. Only a

@@ -73,10 +73,8 @@ class LineageQuery(QuorumJob[ReadRequest]):
         """Add what an owner remembers."""
         if isinstance(reply, Recalled):
             self.origins.update(reply.origins)
-            self.horizon, self._concurrent_ballot = (
-                max(self.horizon, reply.horizon),
-                max(self._concurrent_ballot, reply.concurrent_ballot),
-            )
+            self.horizon = max(self.horizon, reply.horizon)
+            self._concurrent_ballot = max(self._concurrent_ballot, reply.concurrent_ballot)
             self.unfulfilled = max(self.unfulfilled, reply.unfulfilled or max(reply.horizon, reply.concurrent_ballot))
         else:
             self.horizon = self.unfulfilled = VERSION_MAX

@@ -36,10 +36,10 @@ class Proposal:
         self.needs_receipts = False
         """Whether it has forwards, and no witness has acknowledged it. Each accept then carries their receipts."""
         self.has_witness = False
-        """Whether a witness has those receipts all the same. Otherwise the forwards may have run elsewhere."""
+        """Whether a witness has kept the receipts without acknowledging, because it lacked only the body."""
 
     def add_ballot(self, ballot: Version) -> None:
-        """Get ready for a write under this ballot. The record has the first one already."""
+        """Give the record this ballot as its version. A new record was already made with its first ballot."""
         if self.ballots:
             for outcome in self.outcomes:
                 if outcome.version == self.record[:VERSION_BYTES]:
@@ -55,14 +55,14 @@ class Proposal:
         if self.follows(found, mark):
             return Recovery.WRITE_AGAIN
         if self.is_unconfirmed or not ran_alone:
-            return (
-                Recovery.INQUIRE
-            )  # A concurrent round may have built on the record, or may have overwritten it unseen.
+            # A concurrent round may have built on the record, or may have overwritten it unseen.
+            return Recovery.INQUIRE
         if found > self.ballots[-1]:
             # That is a plain write, which counts as having come just after the round.
             return Recovery.INQUIRE if self.needs_receipts and not self.has_witness else Recovery.SUCCEED
         if mark > self.ballots[-1]:
-            return Recovery.WRITE_TOMBSTONE  # Likewise, but it is gone, and no older copy may return.
+            # A later write has been evicted or flushed since. The tombstone keeps older copies from returning.
+            return Recovery.WRITE_TOMBSTONE
         return Recovery.WRITE_AGAIN
 
     def follows(self, found: Version, mark: Version) -> bool:

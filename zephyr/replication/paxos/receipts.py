@@ -1,14 +1,19 @@
 """What a witness remembers of recent forwards, in bounded memory.
 
+A *forward* is one attempt of a coordinator to hand an update to an owner, and a *witness* is another owner that sees
+the accept (`zephyr.replication.paxos.witness`). The invariant: forgetting never turns into a false certainty. A fence
+that may have been forgotten still refuses its forward, and a receipt that may have been forgotten gives "cannot tell".
+
     the forward's id     an accept with it   a fence of it
     has a receipt        is served           returns the receipt
-    is fenced            is refused          holds
-    is unknown           is served           holds from now on
+    is fenced            is refused          says so
+    is unknown           is served           is stored, and refuses later accepts
     may have had one     is served           cannot tell
     may have been fenced is refused          cannot tell
 
-Forgetting moves the *horizon* of the id's series, below which the last two rows apply. So a coordinator whose clock is
-ahead does not disturb the forwards of another. Flushes, eviction and ring changes do not touch this table.
+The ids of one coordinator's process form a rising *series*. Forgetting an id moves the *horizon* of its series, below
+which the last two rows apply. So a coordinator whose clock is ahead does not disturb the forwards of another.
+Flushes, eviction and ring changes do not touch this table.
 """
 
 from math import inf

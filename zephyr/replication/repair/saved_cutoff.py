@@ -35,8 +35,8 @@ class Cutoff:
     def rise(self, sample: list[SlotPart]) -> bool:
         """Give up a further `STEP_SHARE` of these parts. Return false if nothing is left of them."""
         sizes: list[tuple[_Rank, int]] = []
-        self._limit_locks(self.warmer(sample))
-        for part in self.warmer(sample):
+        self._limit_locks(self.above_cutoff(sample))
+        for part in self.above_cutoff(sample):
             for at, (key, record) in enumerate(part.entries.items()):
                 entry_bytes = len(key) + len(record) + (body_bytes(record) if is_head(record) else 0)
                 sizes.append((self._entry_rank(part, at, key, record), entry_bytes))
@@ -59,12 +59,12 @@ class Cutoff:
                 self._lock_rank = max(self._lock_rank, rank)
                 return
 
-    def warmer(self, parts: list[SlotPart]) -> list[SlotPart]:
+    def above_cutoff(self, parts: list[SlotPart]) -> list[SlotPart]:
         """Return the parts without the entries and ghosts that are left out."""
-        trimmed = [self._warmer_part(part) for part in parts]
+        trimmed = [self._part_above_cutoff(part) for part in parts]
         return [part for part in trimmed if part.entries or part.ghosts]
 
-    def _warmer_part(self, part: SlotPart) -> SlotPart:
+    def _part_above_cutoff(self, part: SlotPart) -> SlotPart:
         keys: set[Key] = set()
         for at, (key, record) in enumerate(part.entries.items()):
             if self._entry_rank(part, at, key, record) > self._rank:

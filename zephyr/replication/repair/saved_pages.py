@@ -122,7 +122,7 @@ class SavedPages:
         if self._cutoff is None:
             return
         parts = page.parts()
-        kept = self._cutoff.warmer(parts)
+        kept = self._cutoff.above_cutoff(parts)
         count = sum(map(entry_count, parts)) - sum(map(entry_count, kept))
         if count:
             for state in self.release_bodies(parts, kept):
