@@ -93,10 +93,8 @@ judge_miss() {  # Count the loss of key $1, for which a read gave the cause $2.
             if ((SECONDS >= ttl_s)); then count allowed "expired during the run"; else count forbidden "expired early"; fi
             ;;
         unknown)
-            if [[ -n "${sole_copies[$1]:-}" && "$replicas" = 1 ]]; then
-                count allowed "had their only replica on ${name[$victim]} (--replicas 1)"
-            elif [ -n "${sole_copies[$1]:-}" ]; then
-                count allowed "had been acknowledged by only one replica (--write-quorum 1)"
+            if [ -n "${sole_copies[$1]:-}" ]; then
+                count allowed "had their only replica on ${name[$victim]} (--replicas 1 or --write-quorum 1)"
             elif [ -n "$is_full" ]; then
                 count allowed "probably evicted: the cache is full, and the nodes no longer know the cause"
             else

@@ -171,7 +171,7 @@ async def test_one_replica_excuses_the_keys_of_the_victim_but_no_changed_key(sta
     async with started(CHAOS / "kill_node.sh", "3") as process:
         said = await ended(process, 0, r"PASS: [1-9]\d+ of \d+ keys lost, which the guarantees allow; \d+ of")
     assert ", authority " not in said
-    assert re.search(r"allowed: \d+ had their only replica on \S+3 \(--replicas 1\)", said)
+    assert re.search(r"allowed: \d+ had their only replica on \S+3 \(--replicas 1 or", said)
 
     async with started(CHAOS / "kill_node.sh", "--keep", "2") as process:
         async with behind_its_back(process, first) as (client, prefix):
