@@ -139,7 +139,7 @@ def test_a_cluster_in_one_ring_with_all_copies_is_healthy():
         ({"ring": ("0", "0000")}, "n3 has no ring, n1 has ring 7"),
         ({"etcd": "connection refused"}, "n3 cannot reach etcd: connection refused"),
         ({"silence": "connection refused"}, "n3 did not respond: connection refused"),
-        ({"doubts": (("n2", "gossip says dead"),)}, "n2, as n3 sees it: gossip says dead"),
+        ({"disagreements": (("n2", "gossip says dead"),)}, "n2, as n3 sees it: gossip says dead"),
     ],
 )
 def test_each_problem_is_one_sentence(changes, problem):

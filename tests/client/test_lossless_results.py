@@ -46,15 +46,19 @@ class Outcome(NamedTuple):
     error: type | None = None
 
 
+def typed_module(package):
+    return import_module(f"{package.__name__}._typed" + ".serializer" * (package.__name__ == "zephyr.client"))
+
+
 def serializer_of(package, annotation):
     def load() -> annotation: ...
 
-    return import_module(f"{package.__name__}._typed").TypedJson(load, "load")
+    return typed_module(package).TypedJson(load, "load")
 
 
 def outcome(package, annotation, result):
     """Return what the caller gets. If something is stored, a miss and a hit both decode that."""
-    typed = import_module(f"{package.__name__}._typed")
+    typed = typed_module(package)
     try:
         serializer = serializer_of(package, annotation)
         stored = serializer.dumps(result)

@@ -31,7 +31,7 @@ def test_the_defaults_are_one_small_node_on_loopback(capsys):
     assert (settings.http, settings.redis) == ("127.0.0.1:8080", "127.0.0.1:6379")
     assert (settings.etcd, settings.join, settings.state_dir) == ((), (), "")
     assert (settings.memory, settings.log_format) == (128 << 20, "console")
-    assert settings.allowed_hosts == ("localhost", "host.docker.internal", "host.containers.internal")
+    assert settings.allowed_hosts == ("localhost", "host.docker.internal", "host.containers.internal", "*.")
     assert capsys.readouterr().err == ""
 
 

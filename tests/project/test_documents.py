@@ -111,5 +111,5 @@ def test_each_page_and_anchor_that_the_repository_names_exists():
 
 def test_the_architecture_explains_the_private_words_of_the_code():
     terms = " ".join(re.findall(r"^\| ([^|]+) \|", ARCHITECTURE.partition("## Words in the code")[2], re.MULTILINE))
-    words = ("witness", "receipt", "offer", "objection", "patience", "api.silence", "replication.silence")
+    words = ("witness", "receipt", "forward", "takeover", "audit", "watermarks")
     assert not [word for word in words if word not in terms.lower()]

@@ -24,7 +24,7 @@ def test_an_owner_without_the_value_confirms_it_up_to_its_version_or_its_verific
 
 
 @pytest.mark.parametrize(
-    ("owners", "lost", "standings", "spread", "write_quorum", "expected"),
+    ("owners", "lost", "sync_states", "replica_count", "write_quorum", "expected"),
     [
         ("abc", "", "SSS", 3, "quorum", ("abc", 2, False)),
         ("abc", "", "SRUS", 3, "quorum", ("ab", 2, False)),

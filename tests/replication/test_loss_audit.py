@@ -26,7 +26,7 @@ def findings_after_a_full_stop(owner):
 
 
 @pytest.mark.parametrize(
-    ("record", "grade"),
+    ("record", "level"),
     [
         (without("n3"), COMPLETE),
         (without("n1"), PARTIAL),
@@ -41,7 +41,7 @@ def test_the_copies_of_a_removed_node_are_no_longer_complete(record, level):
 
 
 @pytest.mark.parametrize(
-    ("sent", "spread"),
+    ("sent", "replica_count"),
     [({"n3": pack_completeness(COMPLETE, 3)}, 2), ({"n3": pack_completeness(WAS_COMPLETE, 3)}, 3), ({}, 3)],
     ids=["a complete copy", "a thinning copy", "none"],
 )

@@ -29,7 +29,7 @@ def test_a_slot_is_intact_exactly_if_each_quorum_has_a_complete_copy_or_no_owner
         assert judge([*levels], quorum, is_restart=False) == expected, levels
 
 
-@pytest.mark.parametrize(("owners", "spread"), [(n, s) for n in range(1, 4) for s in range(6)])
+@pytest.mark.parametrize(("owners", "replica_count"), [(n, s) for n in range(1, 4) for s in range(6)])
 def test_the_owners_beyond_the_ring_count_as_empty(owners, replica_count):
     for levels in product((EMPTY, PARTIAL, LACKS_VALUES, COMPLETE), repeat=owners):
         padded = [*levels, *[EMPTY] * (replica_count - owners)]
@@ -40,7 +40,7 @@ def test_the_owners_beyond_the_ring_count_as_empty(owners, replica_count):
 
 
 @pytest.mark.parametrize(
-    ("grades", "verdict"),
+    ("levels", "verdict"),
     [
         ([SAVED, SAVED, SAVED], "intact"),
         ([SAVED, SAVED, EMPTY], "at-risk"),

@@ -39,7 +39,7 @@ def takeover(record, *ids):
 # --- the ring -----------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize(("founder", "grade"), [(EPOCH - 1, EMPTY), (int(str(EPOCH)), COMPLETE), (EPOCH + 1, EMPTY)])
+@pytest.mark.parametrize(("founder", "level"), [(EPOCH - 1, EMPTY), (int(str(EPOCH)), COMPLETE), (EPOCH + 1, EMPTY)])
 def test_only_the_process_that_has_founded_a_cluster_starts_complete(founder, level):
     owner = Owner(first("n1", "n2", founder=founder), is_complete=False)
     assert owner.copies.completeness_byte(SLOT) == pack_completeness(level, 2)
@@ -48,7 +48,7 @@ def test_only_the_process_that_has_founded_a_cluster_starts_complete(founder, le
     assert owner.copies.level(SLOT) == EMPTY
 
 
-@pytest.mark.parametrize(("before", "after", "grade"), [(1, 2, EMPTY), (2, 1, EMPTY), (1, 1, COMPLETE)])
+@pytest.mark.parametrize(("before", "after", "level"), [(1, 2, EMPTY), (2, 1, EMPTY), (1, 1, COMPLETE)])
 def test_the_copies_of_another_cluster_count_for_nothing(before, after, level):
     owner = Owner(first("n1", "n2", created_unix_ms=before))
     owner.follow(first("n1", "n2", created_unix_ms=after))
@@ -173,7 +173,7 @@ def test_what_a_source_says_of_a_slot_that_is_not_open_is_ignored():
     assert owner.findings == [(("n1", "n2"), "lost")]
 
 
-@pytest.mark.parametrize(("sent", "grade"), [(EMPTY, EMPTY), (SAVED, EMPTY), (PARTIAL, PARTIAL), (COMPLETE, PARTIAL)])
+@pytest.mark.parametrize(("sent", "level"), [(EMPTY, EMPTY), (SAVED, EMPTY), (PARTIAL, PARTIAL), (COMPLETE, PARTIAL)])
 def test_neither_an_empty_source_nor_an_unconfirmed_file_brings_data(sent, level):
     owner = Owner(THREE, is_complete=False)
     owner.fetch(n2=pack_completeness(sent, 3))
@@ -284,7 +284,7 @@ def test_a_copy_with_a_wider_spread_proves_nothing_alone_and_needs_a_hand_over()
 
 
 @pytest.mark.parametrize(
-    ("spread", "quorum", "unheard"), [(3, 2, set()), (4, 3, set()), (5, 3, {"n2"}), (3, 1, {"n2"})]
+    ("replica_count", "quorum", "unheard"), [(3, 2, set()), (4, 3, set()), (5, 3, {"n2"}), (3, 1, {"n2"})]
 )
 def test_an_unheard_owner_is_compared_later_if_the_others_may_lack_a_write(replica_count, quorum, unheard):
     owner = Owner(THREE)

@@ -87,7 +87,7 @@ def test_proofs_of_another_length_are_ignored(copies, resumed, count):
 
 
 @pytest.mark.parametrize(
-    ("evictions", "grade"), [(7, WAS_COMPLETE), (TURNOVER, WAS_COMPLETE), (TURNOVER + 1, COMPLETE)]
+    ("evictions", "level"), [(7, WAS_COMPLETE), (TURNOVER, WAS_COMPLETE), (TURNOVER + 1, COMPLETE)]
 )
 def test_copies_that_were_left_out_are_missed_until_the_store_has_turned_over_twice(copies, store, evictions, level):
     copies.complete([SLOT], (), 0)
@@ -123,7 +123,7 @@ def test_after_a_change_of_the_ring_they_may_be_with_any_member(copies, last):
     assert copies.level(SLOT) == WAS_COMPLETE
 
 
-@pytest.mark.parametrize(("evictions", "spread"), [(7, 3), (TURNOVER, 3), (TURNOVER + 1, 2)])
+@pytest.mark.parametrize(("evictions", "replica_count"), [(7, 3), (TURNOVER, 3), (TURNOVER + 1, 2)])
 def test_an_unheard_owner_keeps_only_its_slots_wide(copies, store, evictions, replica_count):
     copies.complete([SLOT, OTHER], (), 0)
     copies.widen(2)

@@ -188,7 +188,7 @@ def test_a_slot_without_voters_is_spared_only_if_both_rings_have_one_replica(rep
 
 
 @pytest.mark.parametrize(
-    ("standings", "is_kept"),
+    ("sync_states", "is_kept"),
     [([IN_SYNC], True), ([RESUMED], False), ([IN_SYNC, IN_SYNC], False)],
     ids=["one in sync", "one resumed", "two"],
 )
@@ -257,7 +257,7 @@ def test_a_slot_with_an_undecided_value_is_judged_again_after_a_pause():
 
 
 @pytest.mark.parametrize(
-    ("standing", "dead", "waits"),
+    ("sync_state", "dead", "waits"),
     [(UNTRUSTED, "n2", True), (UNTRUSTED, "stranger", False), (IN_SYNC, "n2", True)],
     ids=["an owner", "another member", "in a hand-over"],
 )
@@ -347,7 +347,7 @@ def check_value(checker, held_s=100, **replies):
 
 
 @pytest.mark.parametrize(
-    ("standing", "lost", "replies", "is_kept"),
+    ("sync_state", "lost", "replies", "is_kept"),
     [
         (IN_SYNC, (), {"n1": (SAME_VALUE, FORGETFUL)}, True),
         (UNTRUSTED, ("n2",), {"n1": (SAME_VALUE, FORGETFUL)}, True),
@@ -368,7 +368,7 @@ def test_a_value_that_is_as_new_as_the_doubt_needs_no_confirmation():
 
 
 @pytest.mark.parametrize(
-    ("standing", "statement", "evictions", "expected"),
+    ("sync_state", "statement", "evictions", "expected"),
     [
         (IN_SYNC, NO_VALUE, 0, (1, ["n2"])),
         (IN_SYNC, NO_VALUE, 1, (1, [])),

@@ -480,7 +480,7 @@ def test_the_report_of_a_kept_value_names_the_owners_that_were_away():
     assert [report.nodes for report in member.audit.log.reports] == [("n0", "n2")]
 
 
-@pytest.mark.parametrize(("is_audited", "grade"), [(True, COMPLETE), (False, EMPTY)])
+@pytest.mark.parametrize(("is_audited", "level"), [(True, COMPLETE), (False, EMPTY)])
 def test_a_slot_that_has_had_stale_values_proves_nothing_unless_it_was_owned_without_a_break(is_audited, level):
     member = Member()
     (member.audit.copies.complete if is_audited else member.audit.copies.receive)([SLOT], (), member.now.unix_ms)
@@ -490,7 +490,7 @@ def test_a_slot_that_has_had_stale_values_proves_nothing_unless_it_was_owned_wit
 
 
 @pytest.mark.parametrize(
-    ("files_needed", "said", "is_kept", "grade"),
+    ("files_needed", "said", "is_kept", "level"),
     [
         (1, (NOTHING, NOTHING), True, COMPLETE),
         (2, (IN_FILE, NOTHING), True, COMPLETE),

@@ -223,7 +223,7 @@ def test_the_survivor_of_two_kills_must_keep_its_values_even_after_a_long_pause(
 
 
 @pytest.mark.parametrize(
-    ("standings", "confirmations", "expected"),
+    ("sync_states", "confirmations", "expected"),
     [
         ("IN_SYNC NONE NONE", 2, False),
         ("SAVED SAVED NONE", 2, False),

@@ -105,7 +105,7 @@ def test_a_long_command_returns_to_the_first_owner_when_that_runs_updates_again(
     client = SlicedHashClient(monkeypatch, slice_s=0.02)
     coordinator = getattr(client, role)
     mark_unfit(client.updates(coordinator), client.first)
-    monkeypatch.setattr(client.updates(coordinator).outliers, "doubt", lambda *_: None)
+    monkeypatch.setattr(client.updates(coordinator).outliers, "mark_degraded", lambda *_: None)
     long = client.cluster.submit(coordinator, block(hset(MORE)))
     client.cluster.until(lambda: client.share(client.second).slice_count >= 3 * SHORT_TURNS_MAX + 3)
     mark_unfit(client.updates(coordinator), client.first, is_unfit=False)

@@ -379,7 +379,7 @@ MUTANTS = {
     "a declined update fails": (
         dispatch, "DECLINED", (), lambda: test_an_owner_with_a_wrong_clock_fails_no_update(2000),
     ),
-    "no owner is doubted": (OutlierDetector, "doubt", lambda *_: None, SILENT_OWNER),
+    "no owner is degraded": (OutlierDetector, "mark_degraded", lambda *_: None, SILENT_OWNER),
     "one good probe is enough": (outliers, "PASSES_MIN", 1, SILENT_OWNER),
     "load explains no delay": (outliers, "LATE_LOADED_ROUND_TRIPS", 1, lambda: SLOW_PROBES(0.5)),
     "load extends no deadline": (outliers, "PROBE_LOADED_S", PROBE_S, lambda: SLOW_PROBES(1.2)),
