@@ -72,7 +72,7 @@ OUT_OF_REACH = {
         "a round takes the default quorum", "every change gets the stored ETag",
     ],
     "they cost only time or availability during a fault": [
-        "a declined update fails", "no owner is doubted", "one good probe is enough", "load explains no delay",
+        "a declined update fails", "no owner is degraded", "one good probe is enough", "load explains no delay",
         "load extends no deadline", "owners forward back",
     ],
     "it costs only a retry": ["a newer put is a conflict"],
