@@ -46,6 +46,7 @@ def run(tmp_path, files):
     texts = {
         "setup.cfg": (ROOT / "setup.cfg").read_text(),
         "zephyr/__init__.py": '__version__ = "1.2.3"\n',
+        ".venv/bin/make": "#!/bin/sh\n",
         "deploy/Dockerfile": "ARG PYTHON_IMAGE=python:3.13-slim\n",
     } | {f".venv/bin/{name}": f"#!/bin/sh\n{DOCKER}\n" for name in ("docker", "twine", "gh")}
     for name, text in texts.items():
