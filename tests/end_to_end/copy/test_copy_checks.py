@@ -243,9 +243,9 @@ def test_a_dry_run_predicts_the_copy_at_each_limit(old, copy, tmp_path):
             source.mset({"": 1, "k" * 16384: 1, "k" * 16385: 1})
             for name, more in (("fits", 0), ("too large", 1)):
                 source.set(f"string {name}", bytes(value_max + more))
-                source.hset(f"field {name}", "f", bytes(value_max - 15 + more))
-                source.sadd(f"member {name}", bytes(value_max - 12 + more))
-                source.zadd(f"scored {name}", {bytes(value_max - 20 + more): 1})
+                source.hset(f"field {name}", "f", bytes(value_max + more))
+                source.sadd(f"member {name}", bytes(value_max + more))
+                source.zadd(f"scored {name}", {bytes(value_max + more): 1})
                 source.rpush(f"list {name}", *[bytes(98)] * (199 + more))
                 for kind, count in (("hash", 700), ("set", 700), ("zset", 330)):
                     add(source, kind, f"{kind} {name}", range(count * (1 + 2 * more)), size=100)

@@ -1,7 +1,7 @@
 """Predicts which values and commands a Redis port would refuse, without writing to it."""
 
 import threading
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from functools import cached_property
 
 from zephyr.cli.copying import versions
@@ -63,6 +63,13 @@ def check_value(what: str, size_bytes: int, bytes_max: int) -> None:
         raise RefusedKeyError(f"{what} above the target's --value-max of {bytes_max:,} bytes")
 
 
+def _counted_bytes(kind: CollectionCommands | None, item: Sequence[bytes]) -> int:
+    """Return how much of a member counts against `--value-max`. A score does not, and neither does a field's name."""
+    if kind is SORTED_SET or len(item) == 1:
+        return len(item[-1])
+    return sum(map(len, item)) - min(*map(len, item), KEY_BYTES_MAX)
+
+
 class Limits:
     """Queries a target's limits and commands, and checks values against them."""
 
@@ -107,15 +114,16 @@ class Limits:
 
     def _check_members(self, value: Value) -> int:
         """Return the size of the collection as one value."""
-        whole_bytes, memory_bytes = ITEM_BYTES + LIST_HEADER_BYTES, 0.0
+        whole_bytes, memory_bytes, count = ITEM_BYTES + LIST_HEADER_BYTES, 0.0, 0
         for item in value.items:
             parts = [bytes(SCORE_BYTES) + item[1]] if value.kind is SORTED_SET else item
-            item_bytes = sum(map(packed_bytes, parts))
-            check_value("a member", ITEM_BYTES + item_bytes, self._value_bytes_max)
-            whole_bytes += item_bytes
+            check_value("a member", _counted_bytes(value.kind, item), self._value_bytes_max)
+            whole_bytes += sum(map(packed_bytes, parts))
+            count += 1
             memory_bytes += sum(map(len, parts)) * (1 + MEMBER_EXTRA_SHARE) + MEMBER_EXTRA_BYTES
         if value.kind is LIST or SET in self._missing_kinds:  # Sets came together with large collections.
-            check_value(f"a {value.type_name}", whole_bytes, self._value_bytes_max)
+            if count > 1:  # A lone member fits whatever its headers take.
+                check_value(f"a {value.type_name}", whole_bytes, self._value_bytes_max)
         elif memory_bytes * (2 if value.kind is SORTED_SET else 1) > self._collection_bytes_max:
             limit = f"{self._collection_bytes_max:,} bytes (--collection-max, or half of a node's store)"
             raise RefusedKeyError(f"a collection near or above the target's limit of {limit}")
