@@ -13,7 +13,7 @@ from tests.support.resp.wire import listens
 from tests.support.waiting import WAIT_MAX_S
 from zephyr.local.etcd import free_port
 
-pytestmark = [pytest.mark.browser, pytest.mark.timeout(180)]
+pytestmark = [pytest.mark.browser, pytest.mark.nightly, pytest.mark.timeout(180)]
 
 FIREFOX = shutil.which("firefox-esr") or shutil.which("firefox")
 LOOK_S = 0.1

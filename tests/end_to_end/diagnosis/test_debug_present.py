@@ -48,6 +48,7 @@ async def test_each_section_says_that_its_node_is_gone_and_the_page_leads_to_ano
         await expect(page.locator("header")).to_contain_text("paused")
 
 
+@pytest.mark.nightly
 async def test_after_its_node_has_restarted_the_chart_names_that_node_and_not_the_others(
     start_cluster, new_page, tmp_path
 ):

@@ -32,6 +32,7 @@ async def arrives(client, direct, key):
     assert [*direct.scan()] == []
 
 
+@pytest.mark.nightly(but=["nginx with the recipe-ThreadedClient", "nginx that strips a prefix-AsyncClient"])
 @pytest.mark.parametrize("kind", CLIENTS)
 @pytest.mark.parametrize("name", PROXIES)
 async def test_an_awkward_key_arrives_as_it_was_sent_or_is_refused(name, kind, cache, lone_node, tmp_path):
