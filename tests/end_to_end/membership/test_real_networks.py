@@ -78,12 +78,12 @@ async def results(name):
     url = f"{name}:{sys.argv[1]}"
     async with AsyncClient(url, timeout=4) as later:
         with Client(url, timeout=4) as blocking:
-            for hosts in ("127.0.0.1 known.test", "", ""):
+            for hosts in ("127.0.0.1 known-name", "", ""):
                 pathlib.Path("/etc/hosts").write_text(hosts)
                 print(name, blocking.get_or_set("k", lambda: "made"), await later.get_or_set("k", lambda: "made"))
 
 failover.REFRESH_S = 0
-for name in ("known.test", "unknown.test"):
+for name in ("known-name", "unknown-name"):
     asyncio.run(results(name))
 """
 
@@ -100,7 +100,7 @@ def test_the_python_clients_neither_stall_nor_forget_addresses_while_dns_is_sile
         program = (sys.executable, "-c", CLIENTS_WITHOUT_DNS, lone_node.http.rpartition(":")[2])
         command = ("unshare", "--mount", "sh", "-c", mounts, tmp_path, *program)
         lines = subprocess.check_output(command, text=True, timeout=WAIT_MAX_S).splitlines()
-    assert lines == ["known.test b'cached' b'cached'"] * 3 + ["unknown.test b'made' b'made'"] * 3
+    assert lines == ["known-name b'cached' b'cached'"] * 3 + ["unknown-name b'made' b'made'"] * 3
 
 
 @pytest.mark.networks
