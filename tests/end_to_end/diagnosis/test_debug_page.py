@@ -256,7 +256,6 @@ async def test_a_browser_signs_in_with_a_token_and_monitor_sees_no_keys(start_cl
     await cluster.wait_ready()
     node = cluster.nodes[0]
     assert (await cluster.request(node, "PUT", "/kv/private", b""))[0] == 201
-    await cluster.request(node, "POST", "/batch?r=1", b"[%b]" % b",".join([b'{"op":"get","key":"private"}'] * 900))
     assert (await cluster.request(node, "PUT", "/kv/private-report", bytes(300 * 1024)))[0] == 201
 
     login = {"username": "ann", "password": SECRETS["read"]}
@@ -264,9 +263,15 @@ async def test_a_browser_signs_in_with_a_token_and_monitor_sees_no_keys(start_cl
     await reader.goto(f"https://{node.http}/")
     monitor, seen_monitor = await new_page(ignore_https_errors=True)
     await monitor.goto(f"https://ann:{SECRETS['monitor']}@{node.http}/debug")
-    await expect(reader.locator(".hot-keys")).to_contain_text("private")
     await expect(reader.locator(".slowest")).to_contain_text("private-report")
     await expect(monitor.locator(".slowest")).to_contain_text("300 KiB")
+
+    async def is_shown_as_hot():
+        """A key that is no longer read fades within seconds, so the reads go on until the page has looked."""
+        await cluster.request(node, "POST", "/batch?r=1", b"[%b]" % b",".join([b'{"op":"get","key":"private"}'] * 900))
+        return any("private" in text for text in await reader.locator(".hot-keys").all_text_contents())
+
+    await cluster.until(is_shown_as_hot, DEADLINE_S, "the page names the hot key")
     for page, words in ((reader, "has nothing"), (monitor, "needs the role read")):
         await expect(page.locator("header")).to_contain_text("live")
         await expect(page.locator(".facts")).to_contain_text("2 of 2")
