@@ -1,6 +1,6 @@
 """`python -m bench` measures the rows, prints their table, and writes the results to files.
 
-Without `--only`, it measures the rows of docs/performance.md and the other headline rows. A run on the compiled build
+Without `--only`, it measures the rows of docs/sizing.md and the other headline rows. A run on the compiled build
 updates the rows of that page that it measured. The page has neither goals nor rows against a commit.
 
 The exit code is 0 even when a goal is missed, because a measurement is not a test. It is 1 when a row could not be
@@ -105,7 +105,7 @@ def _measure(row: Row, console: Console) -> Finding:
 @click.command()
 @click.option("--only", "names", multiple=True, help=f"A row, a group ({', '.join(GROUPS)}), headline, page or all.")
 @click.option("--json", "json_path", default="bench/results.json", show_default=True, type=click.Path(path_type=Path))
-@click.option("--document/--no-document", default=True, help="Update the measured rows in docs/performance.md.")
+@click.option("--document/--no-document", default=True, help="Update the measured rows in docs/sizing.md.")
 @click.option("--against", default=RELEASE, show_default=True, help="A commit or a wheel; implies --no-document.")
 @click.option("--quick", is_flag=True, help="Use fewer rounds and processes, for tuning. Implies --no-document.")
 @click.option("--rounds", type=click.IntRange(1), help=f"Rounds of each request row. Default: {OPTIONS.rounds}.")

@@ -136,3 +136,7 @@ services:
 
 volumes:
   etcd: {}
+
+# Compose 1.x warns that ports will clash, which you can ignore. If it fails with KeyError: 'ContainerConfig', run `down`.
+# Podman refuses a range of ports, so set PORTS=0 there, and add proxy-port.yml. PROXY_IMAGE can be any image with a shell
+# and HAProxy 2.6 or later with Lua.

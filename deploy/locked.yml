@@ -3,7 +3,9 @@
 #     deploy/create-secrets.sh --compose deploy/secrets
 #     docker-compose -f deploy/docker-compose.yml -f deploy/locked.yml up -d
 #
-# Whole directories are mounted, so that nodes notice when a file is replaced.
+# Whole directories are mounted, so that nodes notice when a file is replaced. Leave the files in them readable for all,
+# or the containers' users cannot open them: deploy/secrets itself protects them. SECRETS names another directory, and
+# REDIS_PORTS another range of ports. Under SELinux, run `chcon -R -t container_file_t deploy/secrets/{node,etcd,monitor}`.
 
 services:
   etcd:

@@ -3,7 +3,7 @@
 #     docker-compose -f deploy/docker-compose.yml -f deploy/redis.yml up -d
 #     redis-cli -p 6300 ping
 #
-# The port is not 6379, which a Redis on this machine or a node of locked.yml may have.
+# The port is not 6379, which a Redis on this machine or a node of locked.yml may have. PROXY_REDIS_PORT changes it.
 
 services:
   node:

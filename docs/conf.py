@@ -12,7 +12,7 @@ project = "ZephyrCache"
 copyright = "the authors of ZephyrCache"  # noqa: A001  # Sphinx wants this name
 extensions = ["myst_parser", "sphinxcontrib.mermaid"]
 root_doc = "README"
-include_patterns = ["README.md", "CONTRIBUTING.md", "CHANGELOG.md", "SECURITY.md", "docs/**"]
+include_patterns = ["README.md", "CONTRIBUTING.md", "CHANGELOG.md", "SECURITY.md", "docs/**", "examples/*.md"]
 exclude_patterns = [".venv", "build"]
 
 html_theme = "furo"
@@ -29,6 +29,9 @@ mermaid_fullscreen = False
 
 LINK = re.compile(r"\[([^]]+)]\(([\w./-]+)\.md\)")
 
+POINTERS = ("docs/limits", "docs/misses", "docs/near-caches", "docs/redis-failover")
+"""Earlier releases name these pages. They only lead to others, and are not in the navigation."""
+
 
 def add_navigation(_app: Sphinx, document: str, source: list[str]) -> None:
     """Add the list of pages to the two documents that have one, where readers do not see it."""
@@ -39,6 +42,8 @@ def add_navigation(_app: Sphinx, document: str, source: list[str]) -> None:
             source[0] += _tree(f":caption: {title.capitalize()}", *pages)
     elif document == "docs/internals/decisions/README":
         source[0] += _tree(*(path for _, path in LINK.findall(source[0])))
+    elif document in POINTERS:
+        source[0] = f"---\norphan: true\n---\n{source[0]}"
 
 
 def keep_anchors(_app: Sphinx, _document: str, source: list[str]) -> None:

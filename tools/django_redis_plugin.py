@@ -1,7 +1,7 @@
 """A pytest plugin that runs django-redis's tests on our Django backend (`tools.django_redis_suite`).
 
 It replaces their `conftest.py`. Each test that cannot pass must fail for a difference that the manual names
-(docs/python-reference.md#differences-from-django-redis).
+(docs/python-reference.md#zephyrcache).
 """
 
 import os

@@ -30,7 +30,7 @@ from cosmic_ray.work_item import TestOutcome, WorkerOutcome, WorkResult
 from tools.releases import PREVIOUS, ROOT
 
 TABLE = tomllib.loads(Path(__file__).with_suffix(".toml").read_text())
-COPIED = ("bench", "docs", "tests", "tools", "zephyr")
+COPIED = ("bench", "docs", "examples", "tests", "tools", "zephyr")
 PYTEST = (sys.executable, "-m", "pytest", "--quiet", "--exitfirst", "--tb=short", "--timeout=60")
 
 

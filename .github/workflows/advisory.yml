@@ -15,7 +15,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        job: [seeds, operate-samples, fuzz, mutations, newest, kind]
+        job: [seeds, operate-samples, fuzz, mutations, newest, kind, builds]
     runs-on: ubuntu-24.04  # It comes with kind, kubectl and Helm.
     timeout-minutes: 180
     steps:
@@ -33,7 +33,7 @@ jobs:
           path: build/fuzz
           if-no-files-found: ignore
 
-  # What docs/install.md offers there, with the system's own make. The scripts of .ci need Linux.
+  # A development node and the demo, with the system's own make. The scripts of .ci need Linux.
   on-macos:
     runs-on: macos-15
     timeout-minutes: 30

@@ -22,7 +22,7 @@ MEMBERS = 64
 RATE = 2000
 """Reads and writes a second of the group `workers`."""
 RELEASE = releases.PREVIOUS
-DOCUMENT = releases.ROOT / "docs/performance.md"
+DOCUMENT = releases.ROOT / "docs/sizing.md"
 DOCUMENT_ROW = re.compile(r"^\| (?P<description>[^|\n]+) \|.*\| `(?P<name>[\w.-]+)` \|$", re.MULTILINE)
 """A line of that page's main table: a description, the figures, and the name of the row."""
 SUCCESSORS = {

@@ -1,4 +1,4 @@
-"""Output of the results: a table on the terminal, JSON, and the table in docs/performance.md."""
+"""Output of the results: a table on the terminal, JSON, and the table in docs/sizing.md."""
 
 import contextlib
 import json
@@ -123,6 +123,6 @@ def update_document(findings: list[Finding], path: Path) -> None:
 
     text = DOCUMENT_ROW.sub(rewrite, path.read_text(encoding="utf-8"))
     if all(row.name in measured for row in selected(["page"])):
-        where = "Measured on {cpu} with Python {python} and {layout}, {time}.".format_map(machine())
+        where = "Measured on {cpu} with Python {python}, {time}.".format_map(machine())
         text = re.sub(r"^Measured on .*", where, text, count=1, flags=re.MULTILINE)
     path.write_text(text, encoding="utf-8")

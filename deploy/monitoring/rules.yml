@@ -1,6 +1,6 @@
-# Recording rules and alerts. docs/runbook.md says for each alert what it means for clients, how to check it, and how to
-# mend it; `runbook_url` is a path in this repository. deploy/monitoring/rules.test.yml has a case that fires each alert,
-# and one that does not.
+# Recording rules and alerts. `runbook_url` is a path in this repository, and leads to the next step of the alert's
+# finding. An alert without a finding has its own `next_step`. deploy/monitoring/rules.test.yml has a case that fires each
+# alert, and one that does not.
 #
 # severity: page      clients suffer, or will within the hour
 #           ticket    somebody should look within a day
@@ -113,6 +113,8 @@ groups:
         annotations:
           summary: No node answers Prometheus
           description: Either no node runs, or Prometheus does not find them.
+          next_step: >-
+            Ask one node with `zephyr health --url`. If it answers, correct the addresses, token or CA in Prometheus.
           runbook_url: docs/runbook.md#zephyrnobodyanswers
 
   # What was lost, and what will hurt soon.
@@ -273,6 +275,8 @@ groups:
           description: >-
             A member knows cluster version {{ $value }}, which the cluster does not use yet. Once all nodes run the new
             release, and you will not roll back, run `zephyr upgrade finish`.
+          next_step: >-
+            Upgrade the nodes that `zephyr upgrade status` names, and run `zephyr upgrade finish`.
           runbook_url: docs/runbook.md#zephyrupgradeunfinished
 
   - name: zephyr-resources
@@ -313,6 +317,8 @@ groups:
           summary: File descriptors run out
           description: >-
             {{ $labels.instance }} uses {{ $value | humanizePercentage }} of them. Then it takes no more connections.
+          next_step: >-
+            Raise the limit of open files, and restart the node. `zephyr doctor` says how many it needs.
           runbook_url: docs/runbook.md#zephyrdescriptorsnear
       - alert: ZephyrCertificateExpires
         expr: zephyr_certificate_expires_timestamp_seconds - time() < 14 * 86400
@@ -332,6 +338,8 @@ groups:
           summary: A file of tokens, keys or certificates is invalid
           description: >-
             {{ $labels.instance }} uses its valid tokens or its earlier content, and would not start again.
+          next_step: >-
+            Correct the file that `zephyr health --cluster` names, before the node restarts.
           runbook_url: docs/runbook.md#zephyrsecretfileunusable
       - alert: ZephyrStateFolderUnusable
         expr: zephyr_state_folder_unusable > 0
@@ -341,4 +349,6 @@ groups:
           summary: A node cannot use its state folder
           description: >-
             {{ $labels.instance }} will not save its data when it stops.
+          next_step: >-
+            Find `state-folder-unusable` in its log. Repair the folder first, and then restart the node.
           runbook_url: docs/runbook.md#zephyrstatefolderunusable

@@ -9,7 +9,6 @@ from tests.support.manual import anchors
 from tools.releases import ROOT
 from zephyr.chaos.checks.excuses import (
     EXCEPTIONS,
-    LIMITS,
     UNREPORTED,
     CopyFact,
     Excuse,
@@ -25,24 +24,19 @@ from zephyr.chaos.checks.excuses import (
 
 WITHOUT_A_ROW = {
     "the headings of other sections": {
-        "limits-and-edge-cases", "when-something-goes-wrong", "exceptions-to-the-guarantees", "8-atomic-updates",
-        "12-when-one-failure-is-felt", "late-writes",
+        "exceptions-to-the-guarantees", "8-atomic-updates", "12-when-one-failure-is-felt", "late-writes",
     },
-    "summaries of other sections": {"what-you-can-run-into", "wrong-answers-without-a-report"},
-    "known bugs, which no judge excuses": {"when-changes-and-faults-pile-up"},
-    "mistakes and several faults, which no judge excuses": {"two-sides", "split-brain"},
+    "summaries of other sections": {"wrong-answers-without-a-report"},
     "cases that no judge meets": {
         "3-last-write-wins", "11-fresh-near-caches", "13-fresh-copies-in-python", "other-cases-without-protection",
         "a-client-that-gives-up-during-bulk-work",
     },
     "errors, delays and unknown outcomes": {
-        "hard-limits", "when-etcd-is-down", "under-overload", "when-a-node-is-ready", "known-limitations",
         "conditions-that-fail-although-the-value-is-the-same", "unknown-outcomes", "delays-of-up-to-a-second",
-        "requests-that-wait-for-the-failed-node", "requests-sent-to-the-failed-node", "when-a-write-is-late",
-        "paused-nodes", "how-a-pause-is-counted", "clock-skew", "when-most-nodes-die-during-a-pause",
+        "requests-that-wait-for-the-failed-node", "when-a-write-is-late", "how-a-pause-is-counted",
     },
     "updates and messages": {"commands-that-divide-a-transaction", "an-owner-that-crashes-and-returns", "messages"},
-    "cases of the rows WEAK_QUORUM and WRONG_CLOCK": {"in-a-network-partition", "2-convergence"},
+    "a case of the row WRONG_CLOCK": {"2-convergence"},
 }  # fmt: skip
 OF_LOSSES = [*get_args(LossFact), *get_args(CopyFact)]
 CASES = [set(facts) for count in range(len(OF_LOSSES) + 1) for facts in combinations(OF_LOSSES, count)]
@@ -53,9 +47,9 @@ def test_each_row_names_a_section_of_the_manual(excuse):
     assert excuse.value.anchor in anchors(ROOT / excuse.value.page)
 
 
-def test_each_section_of_the_limits_has_a_row_or_allows_no_wrong_answer():
+def test_each_section_of_the_exceptions_has_a_row_or_allows_no_wrong_answer():
     with_a_row, without = {excuse.value.anchor for excuse in Excuse}, set().union(*WITHOUT_A_ROW.values())
-    sections = anchors(ROOT / LIMITS) | anchors(ROOT / EXCEPTIONS)
+    sections = anchors(ROOT / EXCEPTIONS)
     assert (sections - with_a_row, with_a_row & without) == (without, set())
 
 

@@ -53,7 +53,7 @@ def export(monkeypatch):
 
 
 def test_only_these_settings_can_collide_with_a_service():
-    """A new one must be named in docs/cli.md, and `is_service_link` must tell it from the service's variable."""
+    """`is_service_link` must tell a new one from the service's variable."""
     assert [variable for variable, _ in COLLISIONS] == ["ZEPHYR_REDIS_CLUSTER_PORT", "ZEPHYR_REDIS_SENTINEL_PORT"]
 
 

@@ -170,7 +170,7 @@ async def replaceable_containers(version):
     """Compose 1 cannot replace containers without a field that BuildKit and current engines omit."""
     (image,) = json.loads(await run("docker", "image", "inspect", "zephyrcache:latest"))
     if version == 1 and "ContainerConfig" not in image:
-        pytest.xfail("Compose 1 cannot replace containers on this engine; see docs/containers.md")
+        pytest.xfail("Compose 1 cannot replace containers on this engine; see the end of deploy/docker-compose.yml")
 
 
 @pytest.fixture

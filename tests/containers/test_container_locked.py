@@ -1,4 +1,4 @@
-"""The Compose cluster with deploy/locked.yml, as docs/containers.md starts it."""
+"""The Compose cluster with deploy/locked.yml, as docs/deployment.md starts it."""
 
 import uuid
 from functools import partial

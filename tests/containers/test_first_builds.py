@@ -9,7 +9,7 @@ import pytest
 import yaml
 
 from tests.support.deploy.compose_checkout import COMPOSE, ROOT, Checkout
-from tests.support.manual import assert_shown, blocks, steps
+from tests.support.manual import assert_shown, blocks
 from tests.support.processes.dev_node import assert_all_clients_get_hits, read_greeting
 from tests.support.waiting import until
 
@@ -18,11 +18,6 @@ VARYING = (r"\w+[_-]node[_-]\d+", r"\b[0-9a-f]{12}\b", r"\d[\d.,]*")
 """Names and ids of containers, times and counts."""
 pytestmark = [pytest.mark.containers, pytest.mark.nightly, pytest.mark.timeout(2 * BUILD_MAX_S)]
 each_compose = pytest.mark.parametrize("version", [1, 2], ids="compose{}".format)
-
-
-def block_with(words: str, page: str = "docs/install.md") -> str:
-    (block,) = (text for text in re.findall(r"(?s)```\w+\n(.*?)```", (ROOT / page).read_text()) if words in text)
-    return block
 
 
 @pytest.fixture
@@ -52,7 +47,8 @@ async def assert_serves_uncompiled_on_loopback(clone: Checkout, container: str) 
 @pytest.mark.parametrize("version", [2], ids=["docker"])
 async def test_one_node_runs_in_a_container(clone):
     try:
-        await clone.shell(re.sub("zephyrcache:dev|zephyr-dev", clone.project, block_with("docker run")))
+        [commands] = blocks("docs/install.md", "In a container", "sh")
+        await clone.shell(re.sub("zephyrcache:dev|zephyr-dev", clone.project, commands))
         await assert_serves_uncompiled_on_loopback(clone, clone.project)
     finally:
         await clone.shell(f"docker rm --force {clone.project} || true")
@@ -60,7 +56,9 @@ async def test_one_node_runs_in_a_container(clone):
 
 @each_compose
 async def test_one_node_serves_an_application_in_its_compose_file(clone, tmp_path):
-    document = yaml.safe_load(block_with("services:").replace("../zephyrcache", f"../{clone.project}"))
+    document = yaml.safe_load(
+        (ROOT / "examples/compose.yml").read_text().replace("../zephyrcache", f"../{clone.project}")
+    )
     document["services"]["cache"]["image"] = clone.project
     document["services"]["app"] = {
         "image": "zephyrcache:latest",
@@ -84,13 +82,10 @@ async def test_the_commands_of_the_readme_pass_on_the_image_that_up_builds(clone
     compiled = os.environ.get("ZEPHYRCACHE_COMPILED", "0")
     clone.variables |= {"ZEPHYRCACHE_IMAGE": clone.project}
     [commands], [shown] = (blocks("README.md", "With Docker Compose", language) for language in ("sh", "text"))
-    [(_, report)] = steps(*blocks("docs/failure-testing.md", "Kill a node", "console"))
     try:
         said = await clone.shell(commands.replace("COMPILED=0", f"COMPILED={compiled}"))
         assert "ready\nbar" in said
         assert_shown(shown, said, VARYING)
-        for row in re.findall(r"(?m)^[A-Z].*", report):  # The order of the steps between these rows varies.
-            assert_shown(f"...{row}...", said, VARYING)
         build = "(interpreted)" if compiled == "0" else "(compiled)"
         assert build in await clone.shell(f"docker run --rm {clone.project} --version")
     finally:

@@ -92,9 +92,6 @@ def test_the_values_the_templates_the_manifest_and_the_manual_agree_on_the_probe
     assert (timings_of(without_values[NODES]), without_values[ETCD]) == (timings, render()[ETCD])
     manifest = yaml.safe_load_all((DEPLOY / "kubernetes.yml").read_text())
     assert [timings_of(item) for item in manifest if item["kind"] == "StatefulSet"] == [timings]
-    page = (DEPLOY.parent / "docs/kubernetes.md").read_text()
-    for name, row in timings.items():
-        assert "| `{}` | {periodSeconds} | {timeoutSeconds} | {failureThreshold} |".format(name, **row) in page
 
 
 @pytest.mark.parametrize("probe", PROBES)

@@ -61,11 +61,11 @@ def restart_all(chart):
 def upgrade(chart):
     assert __version__ not in chart.type_connected("zephyr upgrade status")
     chart.check_out()
-    chart.namespace.type(*example("On Kubernetes", "helm upgrade", "docs/upgrading.md"))
+    chart.namespace.type(*example("A new release", "helm upgrade"))
 
 
 def finish_the_upgrade(chart):
-    [(command, shown)] = manual.steps(manual.blocks("docs/upgrading.md", "Finishing an upgrade", "console")[0])
+    [(command, shown)] = manual.steps(manual.blocks("docs/operations.md", "Finishing an upgrade", "console")[0])
     assert shown in chart.type_connected(command)
 
 

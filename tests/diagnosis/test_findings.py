@@ -7,28 +7,17 @@ from pathlib import Path
 import pytest
 
 from tests.support.api.surveys import NOW_MS, Documents
-from tools.reference.runbook_entries import entries
+from tests.support.manual import anchors
 from zephyr.diagnosis.catalogue import KINDS
 from zephyr.documents.info import ABOVE_VALUE_MAX, NEEDS_GROUP
 from zephyr.documents.notices import notice_codes
 from zephyr.telemetry.causes import causes
 
-RUNBOOK = entries((Path(__file__).parents[2] / "docs/runbook.md").read_text())
+RUNBOOK = Path(__file__).parents[2] / "docs/runbook.md"
 
 
-@pytest.mark.parametrize("code", KINDS)
-def test_each_code_has_its_entry_in_the_runbook(code):
-    seen, _, steps = RUNBOOK[KINDS[code].alert.lower() or code].partition("\n\n")
-    assert seen.startswith('You see "')
-    assert f"`{code}`" in seen
-    assert steps.strip()
-
-
-@pytest.mark.parametrize("code", [code for code in KINDS if code != "nodes-down"])  # That headline counts nodes.
-def test_the_runbook_quotes_the_headline_of_each_code(code):
-    nodes = "n4 and n5" if code == "broken-link" else "n5"
-    headline = re.sub(r"\[(\w+)/\w+\]", r"\1", KINDS[code].summary).replace("{nodes}", nodes)
-    assert f'"{headline}"' in " ".join(RUNBOOK[KINDS[code].alert.lower() or code].split())
+def test_each_finding_leads_to_an_anchor_of_the_runbook():
+    assert not {kind.alert.lower() or code for code, kind in KINDS.items()} - anchors(RUNBOOK)
 
 
 @pytest.mark.parametrize(

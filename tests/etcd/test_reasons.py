@@ -1,7 +1,6 @@
 """Each reason why etcd cannot be used has a code and one next step, which all who report it share."""
 
 import random
-from pathlib import Path
 
 import grpc
 import pytest
@@ -78,11 +77,10 @@ OF_RELEASE_0_9 = {
 }
 
 
-def test_each_reason_has_a_code_of_its_own_a_step_and_a_place_in_the_runbook():
-    runbook = (Path(__file__).parents[2] / "docs/runbook.md").read_text()
+def test_each_reason_has_a_code_of_its_own_a_headline_and_a_step():
     assert [reason.code for reason in REASONS] == list(LINES)
     for reason in REASONS:
-        assert (reason.step[-1:], bool(reason.headline), f"`{reason.code}`" in runbook) == (".", True, True), reason
+        assert (reason.step[-1:], bool(reason.headline)) == (".", True), reason
         assert {reason_of(line).code for line in LINES[reason.code]} == {reason.code}
         assert reason.signs or reason is OTHER
 

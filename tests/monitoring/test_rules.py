@@ -1,4 +1,4 @@
-"""Alerts: Prometheus checks and tries the rules. Each has its case there, and its section in the runbook."""
+"""Alerts: Prometheus checks and tries the rules. Each has its case there, and its next step in the runbook."""
 
 import re
 import shutil
@@ -7,8 +7,8 @@ import subprocess
 import pytest
 import yaml
 
+from tests.support.manual import anchors
 from tools.monitoring.__main__ import ROOT
-from tools.reference.runbook_entries import entries
 from zephyr.chaos.sim.judges.paging import EXEMPT_RULES, PAGING_RULES
 
 FOLDER = ROOT / "deploy/monitoring"
@@ -22,11 +22,9 @@ def test_there_are_alerts():
 
 
 @pytest.mark.parametrize("alert", ALERTS)
-def test_an_alert_leads_to_its_section_of_the_runbook(alert):
+def test_an_alert_leads_to_its_next_step_in_the_runbook(alert):
     assert f"runbook_url: docs/runbook.md#{alert.lower()}\n" in RULES
-    seen, _, steps = entries((ROOT / "docs/runbook.md").read_text())[alert.lower()].partition("\n\n")
-    assert f"`{alert}`" in seen
-    assert steps.strip()
+    assert alert.lower() in anchors(ROOT / "docs/runbook.md"), "give it a finding, or a next_step; run `make reference`"
 
 
 @pytest.mark.parametrize("alert", ALERTS)

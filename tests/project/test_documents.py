@@ -11,7 +11,9 @@ from tests.support.manual import anchors
 from zephyr.cli import zephyr
 
 ROOT = Path(__file__).parents[2]
-MANUAL = sorted([*ROOT.glob("docs/*.md"), *ROOT.glob("docs/internals/*.md")])
+POINTERS = [ROOT / f"docs/{name}.md" for name in ("limits", "misses", "near-caches", "redis-failover")]
+FOR_USERS = sorted({*ROOT.glob("docs/*.md"), ROOT / "examples/README.md"}.difference(POINTERS))
+MANUAL = [*FOR_USERS, *sorted(ROOT.glob("docs/internals/*.md"))]
 PAGES = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", *MANUAL]
 CODE = re.compile(r"```.*?```|(?<=\n\n)(?:    [^\n]*\n+)+|`[^`]+`", re.DOTALL)
 """Fenced blocks, indented blocks and words in backquotes."""
@@ -113,3 +115,18 @@ def test_the_architecture_explains_the_private_words_of_the_code():
     terms = " ".join(re.findall(r"^\| ([^|]+) \|", ARCHITECTURE.partition("## Words in the code")[2], re.MULTILINE))
     words = ("witness", "receipt", "forward", "takeover", "audit", "watermarks")
     assert not [word for word in words if word not in terms.lower()]
+
+
+def test_the_pages_for_users_stay_within_45000_words():
+    assert sum(len(page.read_text().split()) for page in (ROOT / "README.md", *FOR_USERS, *POINTERS)) <= 45_000
+
+
+def test_each_example_is_in_the_table_and_named_by_a_test():
+    examples = [
+        path for path in (ROOT / "examples").rglob("*") if path.is_file() and path.suffix not in {".md", ".pyc"}
+    ]
+    table = (ROOT / "examples/README.md").read_text()
+    tests = "".join(text for path in (ROOT / "tests").rglob("test_*.py") if "examples/" in (text := path.read_text()))
+    assert len(examples) > 10
+    assert not [path.name for path in examples if f"({path.relative_to(ROOT / 'examples')})" not in table]
+    assert not [path.name for path in examples if f'{path.name}"' not in tests]

@@ -15,4 +15,4 @@ def test_the_committed_page_is_what_make_reference_writes(path):
 def test_every_setting_and_every_command_has_its_place():
     pages = generated()
     assert not [name for name in SPECS if f"| `{flag(name)}` |" not in pages["docs/settings.md"]]
-    assert not [name for name in zephyr.commands if f"| `{name}` |" not in pages["docs/cli.md"]]
+    assert not [name for name in zephyr.commands if f"### zephyr {name}" not in pages["docs/cli.md"]]

@@ -1,7 +1,7 @@
 """The near caches of Lettuce and Redisson, which ignore "drop everything" and the end of their connection.
 
-Each client is a program with the arguments `SETUP ADDRESS`. The setup is `default`, or `advised` as in the manual. For
-each line of keys on stdin, it prints a JSON list of their values.
+Each library has two programs: one with its defaults, and our example. For each line of keys on stdin, a program prints
+a JSON list of their values.
 """
 
 import contextlib
@@ -9,7 +9,6 @@ import itertools
 import json
 import subprocess
 import time
-from pathlib import Path
 
 import pytest
 
@@ -18,12 +17,20 @@ from tools.releases import ROOT
 
 pytestmark = [pytest.mark.clients, pytest.mark.nightly, pytest.mark.timeout(600)]
 KEYS = [f"key:{number}" for number in range(500)]
+PROGRAMS = {
+    "default": {folder: f"tests/redis_clients/{folder}/NearReader.java" for folder in ("java", "redisson")},
+    "advised": {"java": "examples/redis/LettuceNearCache.java", "redisson": "examples/redis/RedissonNearCache.java"},
+}
+"""The source of each program, by the folder that has its library."""
 
 
-def start(stack, folder, setup, address):
-    source = Path(__file__).parent / folder / "NearReader.java"
+def start(stack, folder, setup, address, scratch):
+    original = ROOT / PROGRAMS[setup][folder]
+    source = scratch / original.name if setup == "advised" else original
+    if setup == "advised":
+        source.write_text(original.read_text().replace("127.0.0.1:6379", address))
     java = ["java", "-XX:TieredStopAtLevel=1", "--class-path", f"{ROOT}/build/{folder}/*", source]
-    process = subprocess.Popen([*java, setup, address], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+    process = subprocess.Popen([*java, address], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
     stack.enter_context(process)
     stack.callback(process.kill)
     return process
@@ -39,7 +46,7 @@ async def test_copies_stay_fresh_through_a_flush_and_a_stop_and_with_the_manuals
         (node, other, _), numbers = cluster.nodes, itertools.count()
         writer = stack.enter_context(connect(other.redis))
         default, advised = (
-            [start(stack, folder, setup, node.redis) for folder in ("java", "redisson")]
+            [start(stack, folder, setup, node.redis, tmp_path) for folder in ("java", "redisson")]
             for setup in ("default", "advised")
         )
 

@@ -31,7 +31,7 @@ def anchors(page):
     """Return the anchors that a Git host gives the headings of a page, and those that the page sets itself."""
     prose = re.sub(r"```.*?```", "", page.read_text(), flags=re.DOTALL)
     titles = re.findall(r"^#+ (.+)", prose, re.MULTILINE)
-    explicit = re.findall(r'^<a id="([\w-]+)"></a>$', prose, re.MULTILINE)
+    explicit = re.findall(r'<a id="([\w-]+)"></a>', prose)
     return set(explicit) | {re.sub(r"[^\w -]", "", title).lower().replace(" ", "-") for title in titles}
 
 

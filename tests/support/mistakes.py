@@ -1,6 +1,6 @@
 """A plausible mistake for each setting that nodes must share, and for each address or file that a node is given.
 
-Each setting is in `MISTAKES` or in `OWN`. docs/runbook.md lists the mistakes that no node can detect.
+Each setting is in `MISTAKES` or in `OWN`. `zephyr.diagnosis.differences` lists the mistakes that no node can detect.
 In a value, `{n1.http}` is an address of that node, `{free}` one at which nothing listens, and `{files}` a folder.
 """
 

@@ -9,8 +9,8 @@ _HEAD = """\
 # Metrics
 
 Each node serves its metrics at `GET /metrics`, in Prometheus' text format or as OpenMetrics. No label contains a key of
-the cache. A value that a node does not know yet is left out. [monitoring.md](monitoring.md) explains how to collect and
-show the metrics.
+the cache. A value that a node does not know yet is left out. [Operations](operations.md#monitoring) explains how to
+collect and show the metrics.
 
 `make monitoring` generates this file from `zephyr/telemetry/metrics.py`.
 """

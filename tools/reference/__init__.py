@@ -1,1 +1,1 @@
-"""The reference pages that a program makes: settings and commands."""
+"""The reference pages that a program makes, each from its one source in the code."""

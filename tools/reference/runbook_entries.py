@@ -1,4 +1,4 @@
-"""The runbook's entries on findings, as a script of the `/debug` page."""
+"""The runbook's longer entries on findings, as a script of the `/debug` page."""
 
 import json
 import re

@@ -108,7 +108,23 @@ def copy(
 
     The exit code is 1 if keys are left out: other types, such as streams, or keys that the target refused. So it is
     if the target keeps a key with another value, unless --overwrite or --keep says which side wins.
-    """
+
+    The copy does not follow later changes, so stop the source's writers first. With --keep, clients can already use the
+    target, but a key that they delete only there comes back. --verify allows expiry times to be 3 s apart.
+
+    \b
+    Sources and targets:
+      http://node:8080                     a cluster; collections need its Redis port too
+      http://node:8080,redis://node:6379   the same, if that port is mapped
+      redis://:PASSWORD@host:6379          Redis, Valkey, or a node of a Redis Cluster
+      redis://host/3                       only this database, or the one that it becomes
+      rediss://host?ssl_ca_certs=ca.crt    with TLS; ssl_certfile and ssl_keyfile work too
+
+    Short strings travel fastest, in pipelines, if both sides have a Redis port. A user of Redis's ACLs needs +@read and
+    +select, and should have +info, +watch, +multi and +exec; in a Redis Cluster also +cluster|slots, +cluster|nodes and
+    +asking. Do not reshard during a copy. A stock Redis has no database 16, so name another for an atomic database.
+    Copying a large collection that is being written can block Redis, and fails above a million members.
+    """  # noqa: D301  # click keeps the lines after a backspace
     from zephyr.cli.copying import copy_keys  # noqa: PLC0415  # slow
     from zephyr.cli.copying.comparison import compare_keys  # noqa: PLC0415
 

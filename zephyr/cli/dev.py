@@ -68,7 +68,8 @@ class DevCommand(SettingsCommand):
 def dev(context: click.Context, /, **_texts: str) -> int:
     """Run one node for development, with HTTP and Redis on loopback.
 
-    It needs no etcd, never joins a cluster, and loses its data when it stops.
+    It needs no etcd, never joins a cluster, and loses its data when it stops. It keeps one copy of each key, so ask for
+    w=quorum rather than w=2. Port 0 picks any free port. Unlike `zephyr node`, it opens its ports only when ready.
     """
     return run_solitary(dev_settings(context))
 

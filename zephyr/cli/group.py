@@ -27,6 +27,26 @@ _GROUPS = {
 }
 """The commands as the help lists them."""
 _SUMMARY_CHARACTERS_MAX = 200
+SHARED_RULES = """\
+Data goes to stdout, and logs, progress and errors go to stderr. A command tries the next URL if a node is unreachable,
+but it does not repeat a write that has timed out. Tables on a terminal call a container by its name, whereas scripts
+get its id, which no other container takes over.
+
+The key a%20b could be literal or percent-encoded, so commands refuse such a key until you add --literal or --encoded.
+
+\b
+Exit codes:
+    0  success
+    1  an error, or an unmet condition
+    2  no node was reachable
+    3  no such key or member
+    4  a timeout, or no quorum
+    5  a check has failed
+   64  invalid usage or settings
+   70  the node has stopped because of a bug
+   74  the node could not hand off or save all its data
+  130  interrupted by Ctrl-C
+"""
 
 
 class RootCommand(click.Group):

@@ -55,6 +55,9 @@ def health(*, ready: bool, cluster: str | None, url: str | None, timeout_s: floa
 
     The command finds the node by the flags, ZEPHYR_ variables and --config of `zephyr node`. In a container whose first
     process is the node, it also reads the flags of that process. The node's own files replace --token and --ca.
+
+    With --cluster, it succeeds once the nodes agree and have finished copying data, so scripts can wait for it. If a
+    warning is left then, the last line begins with "in sync" instead of "healthy".
     """
     is_whole = cluster == _WHOLE
     if url is None and is_whole and not flags:

@@ -38,7 +38,8 @@ EVENT_WIDTHS = (24, 18, 14, 9, 0)
 def views(urls: list[str], timeout_s: float, output: str) -> int:
     """Show what gossip and etcd say about each member, and one node's verdict.
 
-    The exit code is 5 when gossip and etcd disagree.
+    The authority in the first line is what confirms the node's ring at the moment: both, etcd, gossip or none. The exit
+    code is 5 when gossip and etcd disagree, which is normal for a few seconds after a failure.
     """
     document = document_of(ask(urls, timeout_s, "GET", "/debug/views"), "members", "disagreements", "ring", "etcd")
     if output == "json":
@@ -177,7 +178,9 @@ def _view_cells(view: dict[str, Any]) -> tuple[Any, ...]:
 def certificate(node_id: str, urls: list[str], timeout_s: float, output: str) -> None:
     """Explain why a member was last declared dead, from its accuser's death certificate.
 
-    The exit code is 3 when there is no death certificate.
+    If the member was in fact running, look at the accuser's network when no helper answered, at the link between the
+    two when nobody confirmed the suspicion, and at the accuser's CPU when its event loop lagged. A node keeps its last
+    64 certificates. The exit code is 3 when there is none.
     """
     path = f"/debug/cluster/certificate/{_quoted_id(node_id)}"
     names = ("member", "accuser", "accuser_url", "declared_at_unix_ms")

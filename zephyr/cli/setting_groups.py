@@ -25,6 +25,26 @@ _TOPICS = {
     "slowlog_threshold": "Slow log and tracing",
 }
 """The title of each topic, by the first setting in it. The order is that of the fields."""
+NODE_RULES = """\
+A size such as 512m, 1G or 1GiB is binary, and only 1GB is decimal. A duration is a number of seconds, or has units, as
+in 500ms, 1h30m or 2 days. If you repeat a flag, the last one wins, so separate several addresses with commas. An
+unknown key in the settings file is an error, and an unknown ZEPHYR_ variable gets a warning.
+
+A node listens at --host, and advertises an address at which the other nodes connect to it. If it listens on all
+addresses, it advertises the one from which it reaches etcd or a seed. If that address disappears, the node exits, so
+that its supervisor restarts it with the new one.
+
+\b
+Addresses:
+  one node for each machine   --host 0.0.0.0, or --host :: for dual stack
+  several networks            --host 10.0.0.1, or --host 0.0.0.0 --advertise 10.0.0.1
+  a separate client network   --host 10.0.0.1 --http 0.0.0.0:8080
+  NAT or mapped ports         --advertise http=HOST:PORT,peer=HOST:PORT,gossip=HOST:PORT
+
+With mapped ports, Sentinel and cluster clients also need redis=, redis-sentinel-port= and redis-cluster-port= there.
+
+A node that starts while DNS is down knows only its hosts file. A running one uses the last answers that it got.
+"""
 
 
 def settings_by_topic() -> dict[str, list[str]]:

@@ -306,7 +306,12 @@ def _cells(row: NodeRow, columns: Mapping[str, Column]) -> Iterator[str]:
 )  # fmt: skip
 @client_options
 def top(interval_s: float, show: str | None, urls: list[str], timeout_s: float, output: str) -> None:
-    """Show live request rates, latency, hits and memory per node, errors and slow requests. In a pipe, print once."""
+    """Show live request rates, latency, hits and memory per node, errors and slow requests. In a pipe, print once.
+
+    Lag is how late a node's event loop runs, and grows when the node lacks CPU time. Misses, hot keys, errors and slow
+    requests are those of the last minute. A slow request first waits for its turn, then runs, and then has its reply
+    encoded; its phase says which of these took longest.
+    """
     context = click.get_current_context()
 
     def look() -> Cluster:

@@ -383,7 +383,11 @@ def flush(
 @key_argument
 @client_options
 def explain(key: bytes, *, database: int, urls: list[str], timeout_s: float, output: str) -> None:
-    """Show a key's owners, the state of each replica, and why a read misses."""
+    """Show a key's owners, the state of each replica, and why a read misses.
+
+    A replica has a value, a tombstone, or a ghost, which is only the version of a value that is gone. It can also be
+    absent or unreachable.
+    """
     response = ask(
         urls, timeout_s, "GET", f"/cluster/explain/{quoted(key)}{f'?database={database}' if database else ''}"
     )

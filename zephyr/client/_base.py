@@ -74,7 +74,16 @@ class BaseClient(Generic[Done, AnyLock]):
         near: bool | Key = False,
         shared: bool = False,
     ) -> Any:
-        """Decorate a function, so that it is called through `get_or_set`. Without options, it needs no parentheses."""
+        """Decorate a function, so that it is called through `get_or_set`. Without options, it needs no parentheses.
+
+        A generated key can hold `None`, numbers, strings, bytes, enums, UUIDs, decimals, paths, addresses, dates, times
+        and classes, and collections, dataclasses and models of those. Any other argument raises TypeError. `1` and
+        `1.0` give different keys. A dict in another order is another call with the same key, so calls that alternate
+        between two orders miss each time.
+
+        If the cluster is down or a result is too large, the function still returns its result. If the cluster refuses
+        the call, as for a wrong token, it raises.
+        """
         policy = Policy(ttl, stale, lease, serializer, stale_if_error=stale_if_error)
         options = CachedOptions(policy, key, ignore, typed=typed, near=near, shared=shared)
         wrap = functools.partial(self._decorator.wrap, options=options, get_or_set=self._get_or_set, delete=self.delete)
@@ -90,7 +99,11 @@ class BaseClient(Generic[Done, AnyLock]):
         blocking_timeout: float | None = None,
         thread_local: bool = True,
     ) -> AnyLock:
-        """Return a lock that expires `timeout` seconds after it is acquired. It is no safer than any cached value."""
+        """Return a `Lock` that expires `timeout` seconds after it is acquired. It is no safer than any cached value.
+
+        A waiter asks again every `sleep` seconds, for at most `blocking_timeout`. Pass `thread_local=False` if another
+        thread releases the lock.
+        """
         return self._new_lock(
             self,
             key,

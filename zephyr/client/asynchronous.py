@@ -51,7 +51,11 @@ def _awaitable(
 
 
 class AsyncClient(BaseClient[Awaited[None], AsyncLock]):
-    """A client with pooled connections and failover, for any number of event loops and threads."""
+    """The client for asyncio, with the arguments of `Client`, and all its methods but `stream`.
+
+    You await them, except for `cached`, `lock` and `stats`. It serves any number of event loops, and runs 100
+    operations at a time on each. Further ones wait for up to 30 s.
+    """
 
     _is_async = True
     _new_lock = AsyncLock
@@ -64,7 +68,7 @@ class AsyncClient(BaseClient[Awaited[None], AsyncLock]):
         hook: Hook | None = None,
         **options: Unpack[Options],
     ) -> None:
-        """`urls` defaults to `ZEPHYR_URL`. A given `session` provides the connections and the loop, and stays open."""
+        """A given `session` provides the connections and the loop, and stays open. Allow it several connections."""
         super().__init__(Operations(urls, stream_session=session, **options), hook, options.get("database", 0))
         has_tls = session is None or names_authorities(options.get("ca"))
         make = functools.partial(LoopDriver, self._outages, self._observer, Lookups(), session, has_tls=has_tls)

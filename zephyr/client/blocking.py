@@ -52,7 +52,18 @@ def _blocking(
 
 
 class Client(BaseClient[None, Lock]):
-    """A client with pooled connections and failover. Threads may share it, and it survives a fork."""
+    """A client with pooled connections and failover. Threads and greenlets may share it, and it survives a fork.
+
+    Keys and values are `bytes`, or `str`, which is stored as UTF-8. A `ttl` is a number of seconds, a `timedelta`, or
+    a text such as `"10m"`. `r` and `w` are the quorums of one request.
+
+    The client stays with one node until that fails, and picks a node anew every 30 s. A read that is unusually late
+    asks a second node too, but a write waits for its `timeout`.
+
+    A request that was certainly not applied is sent to the next node. After an unknown outcome, only reads and writes
+    without a condition are repeated, and never `incr` or `add`. So a `set` can be applied twice, and replace what
+    another client wrote in between. Use `if_match` where that matters.
+    """
 
     _is_async = False
     _new_lock = Lock
@@ -60,7 +71,14 @@ class Client(BaseClient[None, Lock]):
     def __init__(
         self, urls: str | Iterable[str] | None = None, *, hook: Hook | None = None, **options: Unpack[Options]
     ) -> None:
-        """`urls` defaults to `ZEPHYR_URL`. Connections are opened on demand."""
+        """Describe the cluster. Connections are opened on demand.
+
+        `urls` is a list or a comma-separated string, by default `ZEPHYR_URL`, or else `http://127.0.0.1:8080`. A DNS
+        name stands for all its addresses.
+
+        `hook` is a function that takes a `Call` and returns a context manager, within which the operation runs. It
+        cannot swallow the operation's exception, and its own are only logged.
+        """
         super().__init__(Operations(urls, **options), hook, options.get("database", 0))
         self._lookups = Lookups()
         self._pool = Pool()
@@ -124,7 +142,11 @@ class Client(BaseClient[None, Lock]):
         serializer: Serializer | None = None,
         stale_if_error: bool = False,
     ) -> Any:
-        """Return a value. On a miss, only one of all callers computes it. It is bytes, unless there is a serializer."""
+        """Return a value. On a miss, only one of all callers computes it. It is bytes, unless there is a serializer.
+
+        The options are those of `cached`. Meanwhile, the key holds a *fill lease*, which other clients see as a value
+        that begins with `zephyr-fill-`. They can safely overwrite or delete it.
+        """
         policy = Policy(ttl, stale, lease, serializer, stale_if_error=stale_if_error)
         near = self._operations.near
         if near is not None and (from_copy := near.find_result(key, policy)) is not None:

@@ -6,7 +6,7 @@ from zephyr.errors import ZephyrError
 
 
 class ClientError(ZephyrError):
-    """A request failed."""
+    """A request failed. It has the HTTP `status` and `retry_after` where they are known."""
 
     def __init__(self, detail: str, status: int | None = None, retry_after: float | None = None) -> None:
         """`status` and `retry_after`, in seconds, come from the last response, if there was one."""

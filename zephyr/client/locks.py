@@ -237,7 +237,11 @@ class _Steps:
 
 
 class Lock(_Steps):
-    """What `Client.lock` returns. As a context manager, it raises LockError if it cannot be acquired."""
+    """What `Client.lock` returns. As a context manager, it raises LockError if it cannot be acquired.
+
+    Waiters are not served in order, and a holder cannot acquire its own lock again. After OutcomeUnknownError, the lock
+    may stay taken until its timeout.
+    """
 
     def acquire(
         self,

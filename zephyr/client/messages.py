@@ -45,7 +45,7 @@ class Miss(NamedTuple):
     """Why a key has no value. It is false, like the None of `get`."""
 
     cause: str
-    """One of the causes in docs/misses.md, or `filling` while `get_or_set` computes the value."""
+    """`expired`, `evicted`, `deleted`, `flushed` or `unknown`, or `filling` while the value is being computed."""
     unix_ms: int | None = None
     """When the value was removed, if that is known."""
 
@@ -59,7 +59,7 @@ class Stats:
     """The counters of a cached function or of a client, in this process. A client also counts each key it reads."""
 
     hits: int = 0
-    """Calls that got a value at once, fresh or aged."""
+    """Calls that got a value at once, fresh or stale."""
     misses: int = 0
     """All other calls: they waited or computed."""
     fills: int = 0

@@ -74,17 +74,33 @@ AnyKey = TypeVar("AnyKey", bound=Key)
 
 
 class Options(TypedDict, total=False):
-    """The keyword arguments of both clients. docs/python-reference.md describes them."""
+    """The keyword arguments of both clients."""
 
     token: str | None
+    """Sent as a bearer token, unless the URL has its own credentials. The default is `ZEPHYR_TOKEN`."""
     ca: Authorities | None
+    """A PEM file or an `ssl.SSLContext`, for `https://`. The default is `ZEPHYR_CA`, or the system's CAs. Under gevent,
+    create a context only after `patch_all()`."""
     timeout: float
+    """The seconds that one attempt may take, 5 by default. If you raise the nodes' `--request-timeout`, raise this with
+    it. If the whole cluster hangs, a call raises after a little more than twice this time, and a cached function runs
+    uncached after once."""
     retries: int
+    """Further attempts after transient errors, 3 by default. If you set it, even to 3, a call gives each address its
+    whole `timeout` in each round, and so waits much longer in an outage. A flush always does."""
     max_wait: float
+    """The seconds for which a request may pause between its attempts, 5 by default."""
     shuffle: bool
+    """With `False`, the client tries the URLs in order. By default, it starts at a random node, and reads each key from
+    a node that stores it if one is among its addresses."""
     database: int
+    """A numbered database as in Redis, from 0, the default, to 15. A URL cannot select it."""
     near: Key | Iterable[Key] | None
+    """The literal prefixes of the keys that `get`, `get_many` and `get_or_set` keep in the near cache. `[""]` means all
+    keys. A read with `r`, or in the last second of a TTL, still asks the cluster. A near hit does not yield to other
+    asyncio tasks."""
     near_bytes: int
+    """The memory of the near cache, 32 MiB by default. A value that needs over a quarter of it is not kept."""
 
 
 class Operations:

@@ -35,7 +35,11 @@ _PROPAGATOR = TraceContextTextMapPropagator()
 
 
 class Tracing:
-    """A hook that makes a span for each operation, and makes the nodes' spans its children."""
+    """A hook that makes a span for each operation, and makes the nodes' spans its children. `tracing` is one.
+
+    Spans follow OpenTelemetry's conventions for database clients, and never hold values or the text of an error. Reads
+    add the attributes `zephyr.hits`, `zephyr.misses` and `zephyr.near_hits`.
+    """
 
     def __init__(self, *, keys: bool = False, tracer_provider: trace.TracerProvider | None = None) -> None:
         """With `keys`, spans name their keys. The default provider is the global one, even if that is set later."""

@@ -1,4 +1,7 @@
-"""The codes of all findings, each with its usual wording. Codes are an interface, and their texts are not."""
+"""The codes of all findings, each with its usual wording. Codes are an interface, and their texts are not.
+
+`make reference` writes the runbook's table from this catalogue.
+"""
 
 import re
 from collections.abc import Collection, Iterable
@@ -173,7 +176,7 @@ KINDS = {
     "wrong-clock": Kind(
         "warning", "The [clock/clocks] of {nodes} [is/are] wrong",
         "Writes through a node fail while its clock is over 250 ms off.",
-        "Repair the time service of {nodes}.", "ZephyrClockSkew",
+        "Repair the time service of {nodes}. If that sets the clock back, restart the node.", "ZephyrClockSkew",
         traits=Trait.CAN_FAIL_REQUESTS | Trait.TELLS_WHAT_FAILS | Trait.NOTICED, explained_by=("wrong-clock",)),
     "node-restarting": Kind(
         "warning", "{nodes} [is/are] restarting",

@@ -3,6 +3,15 @@
 A difference is only a notice, because each rolling change passes through one. The use of etcd is the exception: no
 procedure changes it, and it keeps a node out of the ring. The differences that keep nodes from talking to each other
 never show here, but in `zephyr.diagnosis.refusals`.
+
+No node can detect these mistakes:
+
+- Without `--join`, a node with another `--cluster` or `--etcd` looks like the first node of a new cluster.
+- Once a node has found its cluster, a wrong seed at which nothing listens looks like a stopped node.
+- A wrong HTTP or Redis address in `--advertise` is dialled only by clients, which may be on another network.
+- Only the clients know whether they trust the authority of a `--tls-cert`, and which host names it needs.
+- A wrong `--state-dir` that is writable looks like the empty folder of a new node.
+- A wrong `--zone` looks intended, and a value that is wrong on all nodes makes no difference between them.
 """
 
 from collections import defaultdict

@@ -1,4 +1,4 @@
-"""Determines the cause of a miss from the replies of a key's owners (docs/misses.md).
+"""Determines the cause of a miss from the replies of a key's owners (docs/runbook.md#why-did-i-get-a-miss).
 
 Each owner reports the removal that it knows: a cause and a time (`zephyr.store.removal_causes`). But that owner may
 have missed a later write, which the other owners have lost and forgotten. So a miss has a cause only if a read quorum

@@ -1,4 +1,4 @@
-"""The format of removals: why a key lost its value, and when. A miss reports this cause (docs/misses.md).
+"""The format of removals: why a key lost its value, and when. A miss reports this cause.
 
 A removal is seven bytes, or empty if the cause is not known. A later removal compares higher.
 

@@ -12,6 +12,18 @@ from zephyr.protocol.model import Version
 from zephyr.resources.ledger import MemoryAccount
 
 Reason: TypeAlias = Literal["change", "expiry", "age", "table-full", "unfollowed", "gap", "lost", "flush", "backlog"]
+"""Why a copy is invalidated, as `/debug` and the metrics count it. An eviction causes no invalidation.
+
+    change       the key was written, deleted or repaired; several replicas report that, so it can come again
+    expiry       its TTL has ended
+    age          `--tracking-max-age` has passed since any client of the node first read it
+    table-full   tracking is short of memory, so the oldest key goes
+    unfollowed   the node does not hear from one of the replicas of the key that was just read
+    gap          another node has died, restarted or fallen silent, or the ring has changed: the copies of the last 4 s
+    lost         the node is cut off, or has lost as many nodes at once as a write needs: everything
+    flush        any database or prefix was flushed: everything
+    backlog      too many invalidations wait for one client: everything
+"""
 REASONS: Final[tuple[str, ...]] = get_args(Reason)
 KEYS_MAX: Final = 10_000
 """Limit of the keys that wait for one client, and of those of one command. Beyond it, the client drops everything."""

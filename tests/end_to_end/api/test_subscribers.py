@@ -2,10 +2,11 @@
 
 import contextlib
 import itertools
-import re
+import runpy
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import redis
@@ -98,10 +99,9 @@ class LocalCache(dict):
 
 def test_the_example_of_the_manual_clears_its_cache_when_redis_py_subscribes_again_without_an_error(cluster):
     nodes = cluster.nodes
-    manual = (Path(__file__).parents[3] / "docs/redis.md").read_text()
     pauses, cache = [], LocalCache({b"before": 1})
-    example = {"redis": redis, "time": type("Time", (), {"sleep": pauses.append})}
-    exec(re.search(r"```python\n(def keep_fresh.*?)```", manual, re.DOTALL)[1], example)  # noqa: S102
+    example = runpy.run_path(str(Path(__file__).parents[3] / "examples/redis/keep_fresh.py"))
+    example["keep_fresh"].__globals__["time"] = SimpleNamespace(sleep=pauses.append)
 
     def follow(client):
         with contextlib.suppress(FinishedError):

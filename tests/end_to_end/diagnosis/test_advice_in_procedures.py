@@ -1,4 +1,4 @@
-"""The procedures of docs/operations.md and docs/upgrading.md get no false advice from `/debug`, and end green."""
+"""The procedures of docs/operations.md get no false advice from `/debug`, and end green."""
 
 import asyncio
 import contextlib

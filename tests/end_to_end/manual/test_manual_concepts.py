@@ -38,11 +38,8 @@ def play(cluster, page, heading):
 
 
 @pytest.mark.nightly
-@pytest.mark.parametrize(
-    "heading", ["3. Last write wins", "5. No resurrection", "7. Complete flushes", "8. Atomic updates"]
-)
-def test_the_example_of_a_guarantee_prints_what_the_page_shows(cluster, heading):
-    play(cluster, "docs/guarantees.md", heading)
+def test_the_example_of_the_guarantees_counts_every_increment(cluster):
+    play(cluster, "docs/guarantees.md", "What is guaranteed")
 
 
 @pytest.mark.nightly
@@ -74,10 +71,14 @@ def test_the_key_that_the_page_follows_outlives_n4_and_gets_a_new_owner(cluster)
         ("Prefix of a flush", config.PREFIX_BYTES_MAX),
         ("Flushed prefixes", FLUSHES_MAX),
         ("Access tokens", TOKENS_MAX),
-        ("Transaction", TRANSACTION_BYTES_MIN >> 20),
-        ("Transaction", least_room_bytes(config.Settings(memory=16 << 20)) >> 20),
     ],
 )
 def test_the_table_of_hard_limits_has_the_numbers_of_the_code(row, limit):
-    cells = dict(re.findall(r"^\| (.+?) \| (.+?) \|", section("docs/limits.md", "Hard limits"), re.MULTILINE))
+    cells = dict(re.findall(r"^\| (.+?) \| (.+?) \|", section("docs/guarantees.md", "Hard limits"), re.MULTILINE))
     assert f"{limit:,}" in re.findall(r"\d+(?:,\d+)*", cells[row])
+
+
+def test_the_limits_of_a_transaction_are_those_of_the_code():
+    [row] = re.findall(r"^\| Transaction \|.*", section("docs/redis-reference.md", "Limits"), re.MULTILINE)
+    for limit in (TRANSACTION_BYTES_MIN, least_room_bytes(config.Settings(memory=16 << 20))):
+        assert f" {limit >> 20} MiB" in row

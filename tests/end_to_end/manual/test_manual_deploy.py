@@ -1,8 +1,7 @@
-"""The trial of docs/security.md: three secured nodes, started and used as the page says."""
+"""The commands of docs/security.md print what it shows, on three secured nodes of one machine."""
 
 import json
 import re
-import shlex
 import shutil
 import sys
 from pathlib import Path
@@ -15,12 +14,14 @@ from tests.support.waiting import block_until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.skipif(not shutil.which("openssl"), reason="openssl is not installed")]
 
-PAGE, TRIAL = "docs/security.md", "Trying three secured nodes on one machine"
-LATER_SECTIONS = ("Tokens", "Rotating a token", "Audit log", "TLS for clients")
+PAGE, SECTIONS = "docs/security.md", ("Tokens", "Rotating a token", "Audit log")
+NODE = """
+    node --id n{number} --http 808{index} --peer {peer} --gossip {gossip} --memory 64MiB --etcd none
+    --join 127.0.0.1:7946,127.0.0.1:7947,127.0.0.1:7948 --gossip-keyring secrets/node/keyring
+    --tokens secrets/node/tokens --tls-cert secrets/node/tls.crt --tls-key secrets/node/tls.key
+"""
 PORT = r"\b(?:808[0-2]|7[89]4[6-8]|6379|638[01])\b"
 VARYING = (r"ring \d+", r"\d{4}-\S+Z", r"client=\S+", r"\d+ (?:s|min)\b", r"127\.0\.0\.1:\d+")
-FRAME = r"[\u2500-\u257f]"
-"""A table has no frame in a pipe."""
 NOTE = r"(?m)^note: .*\n"
 """What `zephyr health` adds on a busy machine."""
 
@@ -56,7 +57,7 @@ class Reader:
         def is_shown():
             printed, code = typed([*self.exports, command])[-1]
             try:
-                assert_shown(re.sub(FRAME, "", shown), re.sub(NOTE, "", printed), VARYING)
+                assert_shown(shown, re.sub(NOTE, "", printed), VARYING)
             except AssertionError as difference:
                 print(difference)  # noqa: T201  # shown when the test fails
                 return False
@@ -66,18 +67,23 @@ class Reader:
         block_until(is_shown, f"`{command}` prints what the page shows")
 
 
-def test_the_trial_prints_what_the_page_shows(tmp_path, monkeypatch):
+def test_the_commands_for_a_secured_cluster_print_what_the_pages_show(tmp_path, monkeypatch):
     (tmp_path / "deploy").symlink_to(DEPLOY)
     monkeypatch.chdir(tmp_path)
-    creation, *sessions = blocks(PAGE, TRIAL, "console")
-    [settings], [nodes] = blocks(PAGE, TRIAL, "toml"), blocks(PAGE, TRIAL, "sh")
+    [creation] = blocks("docs/deployment.md", "1. Create the secrets", "console")
+    [connection] = blocks("docs/deployment.md", "5. Connect from your own machine", "console")
     with Processes(tmp_path) as processes:
         reader = Reader(processes)
         reader.follow(creation)
-        (tmp_path / "trial.toml").write_text(reader.local(settings))
-        for arguments, name in re.findall(r"zephyr (.*) 2> (\w+)\.log &", reader.local(nodes)):
-            processes.start(name, [sys.executable, "-m", "zephyr", *shlex.split(arguments)])
-        for session in (*sessions, *(block for title in LATER_SECTIONS for block in blocks(PAGE, title, "console"))):
-            reader.follow(session)
-        reader.follow("$ zephyr health --cluster\nhealthy: ring 1 has 3 owners, and all data is fully replicated\n")
+        for index in range(3):
+            arguments = NODE.format(number=index + 1, index=index, peer=7846 + index, gossip=7946 + index)
+            processes.start(f"n{index + 1}", [sys.executable, "-m", "zephyr", *reader.local(arguments).split()])
+        reader.follow(re.sub(r"10\.0\.0\.(\d):8080", lambda host: f"127.0.0.1:808{int(host[1]) - 1}", connection))
+        for heading in SECTIONS:
+            reader.follow("".join(blocks(PAGE, heading, "console")))
         assert [process.poll() for process in processes.running.values()] == [None] * 3
+
+
+def test_a_node_that_would_be_open_is_refused_as_shown():
+    [(command, shown)] = steps(*blocks(PAGE, "Security", "console"))
+    assert typed([command]) == [(shown, 64)]

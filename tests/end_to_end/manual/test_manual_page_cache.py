@@ -1,8 +1,7 @@
-"""The manual's page cache, in a real nginx before a site with logins."""
+"""The example of a page cache, in a real nginx before a site with logins."""
 
 import asyncio
 import itertools
-import re
 from pathlib import Path
 
 import aiohttp
@@ -13,7 +12,7 @@ from aiohttp.test_utils import RawTestServer
 from tests.support.deploy.example_nginx import running_nginx
 from zephyr.local.etcd import free_port
 
-MANUAL = Path(__file__).parents[3] / "docs/build-caches.md"
+EXAMPLE = Path(__file__).parents[3] / "examples/page-cache.conf"
 MODULES = [Path("/usr/lib/nginx/modules", f"{name}_module.so") for name in ("ndk_http", "ngx_http_srcache_filter")]
 UNSHARED = {
     "/private": {"Cache-Control": "private"},
@@ -39,8 +38,8 @@ async def visit(lone_node, cache, tmp_path):
             return await response.text()
 
     async with RawTestServer(render) as site, aiohttp.ClientSession(cookie_jar=aiohttp.DummyCookieJar()) as session:
-        [text] = re.findall(r"```nginx\n(.*?)```", MANUAL.read_text(), re.DOTALL)
-        text = text.replace("cache:8080", lone_node.http).replace("application:8000", f"127.0.0.1:{site.port}")
+        text = EXAMPLE.read_text().replace("cache:8080", lone_node.http)
+        text = text.replace("application:8000", f"127.0.0.1:{site.port}")
         text = text.replace("listen 80;", f"listen 127.0.0.1:{port};")
         modules = "".join(f"load_module {path};" for path in MODULES if path.exists())
         async with running_nginx(f"{modules} events {{}} http {{ access_log off; {text} }}", port, tmp_path):

@@ -25,7 +25,6 @@ from tests.support.waiting import block_until
 from zephyr.local.etcd import free_port
 
 WEB = "docs/web-application.md"
-NEAR = "docs/near-caches.md"
 
 
 @pytest.fixture
@@ -73,31 +72,13 @@ def test_the_guide_shows_the_real_output_of_all_its_code(shop, lone_node, capsys
         assert (lossy(), lossy.stats().errors) == (surplus, 1)
 
 
-@pytest.mark.nightly
-def test_the_examples_of_the_near_cache_do_what_the_page_says(shop, lone_node, capsys):
-    first, second = blocks(NEAR, "The Python client", "python")
-    exec(on_these([lone_node], first + second), shop)  # noqa: S102  # the manual's own
-    [shown] = blocks(NEAR, "The Python client", "text")
-    assert_shown(shown, capsys.readouterr().out, [r"near_hits=9\d{4}"])
-    block_until(lambda: shop["tariffs"]("eu") is shop["tariffs"]("eu"))
-
-    plain, protected = blocks(NEAR, "Caching what you build from a copy", "python")[0].splitlines()
-    shop["render"] = str
-    exec(plain, shop)  # noqa: S102
-    shop["cache"].delete("page:42")
-    before = shop["plan"].stats()
-    exec(protected, shop)  # noqa: S102
-    after = shop["plan"].stats()
-    assert (after.hits - before.hits, after.near_hits - before.near_hits) == (1, 0)
-
-
 def is_listening(port):
     with socket.socket() as probe:
         return probe.connect_ex(("127.0.0.1", port)) == 0
 
 
 @pytest.mark.nightly
-def test_a_new_django_project_serves_a_view_from_the_near_cache_until_it_is_cleared(cache, lone_node, tmp_path):
+def test_a_new_django_project_serves_a_cached_view_until_it_is_cleared(cache, lone_node, tmp_path):
     run(sys.executable, "-m", "django", "startproject", "shop", tmp_path)
     with (tmp_path / "shop/settings.py").open("a") as settings:
         settings.write(on_these([lone_node], blocks(WEB, "Django", "python")[0]))
@@ -109,11 +90,6 @@ def test_a_new_django_project_serves_a_view_from_the_near_cache_until_it_is_clea
         try:
             block_until(lambda: is_listening(port))
             for command, shown in steps(session):
-                if "/metrics" in command:  # The stream opens in the background, and only a read renews it.
-                    again = [steps(session)[0][0], command]
-                    block_until(lambda again=again: "zephyr_change_streams 1.0" in typed(again)[1][0])
-                    assert_shown(shown, typed(again)[1][0], [r"(?<=\} )\d+\.0"])
-                    continue
                 [(printed, code)] = typed([command], cwd=tmp_path)
                 assert code == 0, printed
                 assert_shown(shown, printed, [r"\d\d:\d\d:\d\d\.\d+"])

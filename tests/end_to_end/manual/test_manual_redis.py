@@ -12,7 +12,7 @@ import sys
 import pytest
 import redis
 
-from tests.support.manual import assert_shown, blocks, check_session, steps, typed
+from tests.support.manual import ROOT, assert_shown, blocks, check_session, steps, typed
 from tests.support.processes.copy_servers import redis_server
 from tests.support.waiting import NEVER_S
 from zephyr.local.cluster import LocalCluster
@@ -24,7 +24,6 @@ pytestmark = [
 ]
 CHECKLIST = "docs/leaving-redis.md"
 PROGRESS = r"(?m)^\d+%: .*\n"
-TABLE = r"(?s)┏.*┘"
 
 
 @pytest.fixture(scope="module")
@@ -66,10 +65,17 @@ def test_a_program_prints_what_its_page_shows(nodes, page, heading):
 
 def test_the_settings_for_django_with_sentinel_work(nodes):
     pytest.importorskip("django_redis")
-    [settings] = blocks("docs/redis.md", "Django with Sentinel", "python")
+    settings = (ROOT / "examples/redis/django_sentinel.py").read_text()
     use = "from django.conf import settings; settings.configure(CACHES=CACHES); from django.core.cache import cache"
     program = f"{with_ports_of(nodes, settings)}\n{use}\ncache.set('django', 7)\nprint(cache.get('django'))"
     assert subprocess.check_output([sys.executable, "-c", program], text=True, timeout=NEVER_S) == "7\n"
+
+
+def test_the_settings_for_djangos_redis_backend_work(nodes):
+    [settings] = blocks("docs/redis.md", "Frameworks", "python")
+    use = "from django.conf import settings; settings.configure(CACHES=CACHES); from django.core.cache import cache"
+    program = f"{settings.replace('cache:6379', nodes[0].redis)}\n{use}\ncache.set('own', 8)\nprint(cache.get('own'))"
+    assert subprocess.check_output([sys.executable, "-c", program], text=True, timeout=NEVER_S) == "8\n"
 
 
 def test_a_script_with_keys_of_different_slots_runs_if_it_sends_no_command(nodes):
@@ -92,13 +98,11 @@ def old(tmp_path):
 
 def test_the_checklist_for_leaving_redis_prints_what_its_page_shows(old, tmp_path):
     [new] = loopback_nodes(1, tmp_path, has_redis=True)  # Its list of errors has none of other tests.
-    headings = (
-        "3. Check your keys and commands", "5. Rehearse", "7. Copy into an empty cluster", "8. Compare both sides",
-    )  # fmt: skip
+    headings = ("1. Check your keys and commands", "3. Rehearse", "5. Copy the keys")
     session = "".join(block for heading in headings for block in blocks(CHECKLIST, heading, "console"))
     session = session.replace("old:6379", old).replace("new:8080", new.http)
     session = session.replace("-h new", f"--no-raw -p {new.redis_port}")
-    commands, shown = zip(*steps(re.sub(TABLE, "... the type stream is not supported", session)), strict=True)
+    commands, shown = zip(*steps(session), strict=True)
     with LocalCluster([new], name=f"manual-leaving-{os.getpid()}"), redis.Redis(port=new.redis_port) as worker:
         with pytest.raises(redis.ResponseError):
             worker.brpop("jobs")

@@ -13,7 +13,6 @@ import signal
 import subprocess
 import sysconfig
 import time
-from functools import partial
 
 import pytest
 
@@ -21,22 +20,18 @@ from tests.support.manual import ROOT, assert_shown, blocks, steps
 from tests.support.processes.demo_ports import claimed_base_port
 from tests.support.real_etcd import require_etcd
 from tests.support.waiting import NEVER_S, WAIT_MAX_S, block_until
-from zephyr.local.etcd import free_port
 
-README, INSTALL, TUTORIAL, FAULTS = "README.md", "docs/install.md", "docs/tutorial.md", "docs/failure-testing.md"
+README, INSTALL, TUTORIAL = "README.md", "docs/install.md", "docs/tutorial.md"
 NODES = 5
 VARYING = (
     r"\d{4}-\d\d-\d\dT[\d:.]+Z",
-    r"\b[0-9a-f]{32}\b",  # the version of a value
     r"(?<=127\.0\.0\.1:)\d+",
     r"(?<= )\d+\.\d+\.\d+(?= )",  # the release
     r"\((?:interpreted|compiled)\)",
     r"[━─]+",  # Columns are as wide as their ports and process ids.
     r"(?m)(?<=│ )\d+ +(?=│$)",
     r"(?<=ring )\d+",
-    r"(?<=Ttl: )\d+",
     r"(?<=declared by ).*|(?<=declared dead by )n\d",
-    r"\d+(?= records fetched)",
 )
 OBSERVES = re.compile(r"zephyr (health|members|explain|events|certificate)")
 """Commands that change nothing. A test repeats them until the cluster has got as far as it has for a reader."""
@@ -125,10 +120,6 @@ class Reader:
     def play_section(self, page, heading):
         self.play("".join(blocks(page, heading, "console")))
 
-    def save(self, name, page, heading):
-        [program] = blocks(page, heading, "python")
-        (self.folder / name).write_text(self.adapt(program))
-
 
 def shown_for(page, heading, beginning):
     """Return the output of the one command of a section that begins so."""
@@ -162,23 +153,11 @@ def test_a_development_node_prints_what_the_pages_show(tmp_path):
     heading = "One node for development"
     with Terminal(f"{recipe('dev')} --http 0 --redis 0", tmp_path) as node:
         printed = node.wait_for(r"Try: .*\n")
-        assert_shown(shown_for(README, "Beside your application", "make dev"), printed, VARYING)
         assert_shown(shown_for(INSTALL, heading, "zephyr dev"), printed.partition("\n")[2], VARYING)
         reader = reader_of(node, tmp_path)
         reader.play(blocks(INSTALL, heading, "console")[1])
         reader.check("zephyr --version", shown_for(INSTALL, "Trying it in a clone", "zephyr --version"))
         node.press_ctrl_c()
-
-
-def test_the_script_for_ci_waits_for_its_node_and_stops_it(tmp_path):
-    heading = "Waiting for a node in CI"
-    [script], [shown] = blocks(INSTALL, heading, "sh"), blocks(INSTALL, heading, "text")
-    reader = Reader(tmp_path, free_port(), 0)
-    script = reader.adapt(script.replace("# Run your tests here.", "curl -fsS -d 1 http://127.0.0.1:8080/kv/first"))
-    with Terminal(script, tmp_path, ZEPHYR_HTTP=str(reader.http_port), ZEPHYR_REDIS="0") as job:
-        assert (job.finish(), job.process.returncode) == (shown, 0)
-        probe = partial(subprocess.call, ["curl", "-so", os.devnull, reader.adapt("http://127.0.0.1:8080/readyz")])
-        block_until(lambda: probe() != 0, "the node has stopped")
 
 
 @pytest.mark.nightly
@@ -192,8 +171,6 @@ def test_the_first_requests_of_the_readme_print_what_it_shows(start_demo, tmp_pa
     demo.wait_for("Running until")
     reader = reader_of(demo, tmp_path)
     reader.play_section(README, "First requests")
-    reader.save("first.py", README, "First requests")
-    reader.check("python first.py", *blocks(README, "First requests", "text"))
 
 
 @pytest.mark.nightly
@@ -202,35 +179,24 @@ def test_the_whole_tutorial_prints_what_it_shows(start_demo, tmp_path):
     printed, shown = demo.wait_for(r"Running until.*\n"), shown_for(TUTORIAL, "1. Start a cluster", "make demo")
     assert_shown(shown, printed, VARYING)
     reader = reader_of(demo, tmp_path)
-    reader.play_section(TUTORIAL, "2. Look at the cluster")
-    reader.play_section(TUTORIAL, "3. Store and read a value")
-    reader.save("shop.py", TUTORIAL, "4. Cache a function")
-    reader.play_section(TUTORIAL, "4. Cache a function")
+    reader.play_section(TUTORIAL, "2. Store and read a value")
 
     shown_pid, pid = (re.search(r"│ n4 │.*│ (\d+)", table)[1] for table in (shown, printed))
-    session = "".join(blocks(TUTORIAL, "5. Kill a node", "console"))
+    session = "".join(blocks(TUTORIAL, "3. Kill a node", "console"))
     assert re.findall(r"kill -9 (\d+)", session) == [shown_pid]
     reader.play(session.replace(f"kill -9 {shown_pid}", f"kill -9 {pid}"))
-    reader.play_section(TUTORIAL, "6. Find out what happened")
 
     advice = demo.wait_for(r"another terminal:\n.*\n").removeprefix(printed)
-    assert_shown(*blocks(TUTORIAL, "7. Bring the node back", "text"), advice, VARYING)
+    assert_shown(*blocks(TUTORIAL, "4. Bring the node back", "text"), advice, VARYING)
     with Terminal(f"exec {advice.splitlines()[-1]} >n4.log 2>&1", tmp_path) as node:
-        reader.play_section(TUTORIAL, "7. Bring the node back")
+        reader.play_section(TUTORIAL, "4. Bring the node back")
         node.press_ctrl_c()
     demo.press_ctrl_c()
 
 
 @pytest.mark.nightly
 def test_the_simulated_partition_prints_what_the_page_shows(tmp_path):
-    [(command, shown)] = steps(*blocks(FAULTS, "Faults without Docker", "console"))
+    [(command, shown)] = steps(*blocks(TUTORIAL, "Try other faults", "console"))
     with Terminal(f"set -o pipefail; {command} 2>&1 | cat", tmp_path) as run:  # A terminal would get a live table too.
         assert_shown(shown, run.finish(), [r"\d+(?= (s|ms|increments|refused|of unknown)\b)"])
     assert run.process.returncode == 0
-
-
-def test_the_list_of_scenarios_has_each_scenario(tmp_path):
-    with Terminal("zephyr chaos list | cut -f 1", tmp_path) as terminal:
-        scenarios = terminal.finish().split()[1:]
-    listed = (ROOT / FAULTS).read_text().partition("`zephyr chaos list`")[2].partition("\n\n")[0]
-    assert re.findall(r"`([a-z-]+)`", listed) == scenarios

@@ -407,7 +407,7 @@ async def test_the_example_leaves_no_stale_value_after_a_slow_fill(cache, lone_n
 
 @pytest.mark.skipif(shutil.which("curl") is None, reason="CURL IS MISSING")
 def test_the_manuals_fill_with_curl_stores_nothing_without_the_fill_lease(cache, lone_node):
-    [script] = re.findall(r"```sh\n(token=.*?)```", (ROOT / "docs/python-reference.md").read_text(), re.DOTALL)
+    script = (ROOT / "examples/fill_lease.sh").read_text()
     command = ["/bin/sh", "-c", script.replace("127.0.0.1:8080", lone_node.http)]
     cache.set("report:42", "another caller's")
     subprocess.run(command, check=False)

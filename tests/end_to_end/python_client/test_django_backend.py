@@ -669,28 +669,30 @@ async def test_code_that_needs_the_database_stays_off_the_event_loop(outdated):
 SETTINGS = """
 import sys, django.conf
 {settings}
+{pages}
 for alias in CACHES.values():
     alias["LOCATION"] = sys.argv[1]
-django.conf.settings.configure(CACHES=CACHES)
-load_flags = lambda: {{"dark": True}}
-{usage}
+django.conf.settings.configure(CACHES=CACHES, SESSION_ENGINE=SESSION_ENGINE, SESSION_CACHE_ALIAS=SESSION_CACHE_ALIAS)
 from django.contrib.sessions.backends.cache import SessionStore
+from django.core.cache import caches
 
+flags = caches["pages"].get_or_set("flags", {{"dark": True}})
 session = SessionStore()
 session["user"] = 7
 session.create()
-while (copies := caches["near"]._from_copies(["flags"], None)) is None:
-    caches["near"].get("flags")
+while (copies := caches["pages"]._from_copies(["flags"], None)) is None:
+    caches["pages"].get("flags")
 print(flags, copies["flags"])
-caches["near"].clear()
-print(caches["near"].get("flags"), SessionStore(session.session_key)["user"])
+caches["pages"].clear()
+caches["default"].clear()
+print(caches["pages"].get("flags"), SessionStore(session.session_key)["user"])
 """
 
 
 def test_the_settings_of_the_manual_keep_copies_of_flags_beside_sessions(lone_node, cache, tmp_path):
     settings = python_example("docs/web-application.md", "Django")
-    usage = python_example("docs/web-application.md", "Caching single values")
-    output = run(sys.executable, "-c", SETTINGS.format(settings=settings, usage=usage), lone_node.http, cwd=tmp_path)
+    pages = python_example("docs/web-application.md", "An alias for pages and flags")
+    output = run(sys.executable, "-c", SETTINGS.format(settings=settings, pages=pages), lone_node.http, cwd=tmp_path)
     assert output == "{'dark': True} {'dark': True}\nNone 7\n"
 
 

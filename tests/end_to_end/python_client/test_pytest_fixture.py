@@ -4,7 +4,7 @@ import sys
 
 import pytest
 
-from tests.support.clients.lone_client import build, python_example, run
+from tests.support.clients.lone_client import ROOT, build, python_example, run
 from tests.support.waiting import WAIT_MAX_S
 from zephyr.client import Client
 from zephyr.client.testing import redirect
@@ -101,7 +101,7 @@ def test_the_manuals_test_gets_an_empty_node_each_time(tmp_path):
 
 
 def test_the_manuals_fixture_does_the_same_with_a_node_from_elsewhere(lone_node, tmp_path):
-    (tmp_path / "conftest.py").write_text(python_example("docs/python.md", "With a node from elsewhere"))
+    (tmp_path / "conftest.py").write_text((ROOT / "examples/conftest.py").read_text())
     tests = python_example("docs/python.md", "Testing")
     tests += "\ntest_again = test_counter\n"
     variables = {"TEST_CACHE_URL": lone_node.http, "ZEPHYR_URL": "http://127.0.0.1:1"}

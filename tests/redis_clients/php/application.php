@@ -1,7 +1,7 @@
 <?php
 // Predis's part of tests/support/clients/failover.py, which describes the program. PHP has no threads, so a process has one client.
 // Each step is a web request: it makes a new client, and begins with a read. Only workers keep their clients.
-// As docs/redis-libraries.md advises, a `worker` scans with another client, and a `scanning-worker` replaces one without nodes.
+// As examples/README.md advises, a `worker` scans with another client, and a `scanning-worker` replaces one without nodes.
 require 'Predis/autoload.php';
 
 use Predis\Client;

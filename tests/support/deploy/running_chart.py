@@ -18,9 +18,9 @@ from tools import releases
 PAGE = "docs/kubernetes.md"
 
 
-def example(heading, words, page=PAGE):
+def example(heading, words):
     """Return the commands of the one `sh` block below a heading that has these words."""
-    [block] = [block for block in manual.blocks(page, heading, "sh") if words in block]
+    [block] = [block for block in manual.blocks(PAGE, heading, "sh") if words in block]
     return re.findall(r"(?:.*(?:&&|\||\\)\n)*.+", block)
 
 

@@ -25,7 +25,7 @@ from typing import Final, Literal, NamedTuple, TypeAlias
 EXIT_RESERVE_S: Final = 2.0
 """The time for a stop has run out when less than this is left of it, because the node must still exit."""
 
-LIMITS: Final = "docs/limits.md"
+LIMITS: Final = "docs/guarantees.md"
 EXCEPTIONS: Final = "docs/internals/exceptions.md"
 
 Anomaly: TypeAlias = Literal["miss", "stale", "repeat"]

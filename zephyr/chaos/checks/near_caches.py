@@ -14,7 +14,7 @@ from zephyr.protocol.model import NodeId, Version
 
 TOLD_WITHIN_S = 3.0
 REMOVED_WITHIN_S = 21.0
-"""BCAST hears of an expiry only when an owner removes the value (docs/near-caches.md)."""
+"""BCAST hears of an expiry only when an owner removes the value (docs/redis-reference.md#client-tracking)."""
 AGE_SLACK_S = 0.2
 """The maximum age is enforced at the next tick, and the reply may have waited."""
 

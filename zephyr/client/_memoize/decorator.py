@@ -64,7 +64,7 @@ class CachedMethod(Protocol[Owner_contra, Rest, Result_co, Done_co]):
 
 
 class CachedFunction(Protocol[Arguments, Result_co, Done_co]):
-    """The type of a function that is decorated with `cached`."""
+    """What the decorator `cached` returns. For a method, `invalidate` and `key` take the instance first."""
 
     __name__: str
 
@@ -96,18 +96,35 @@ class CachedFunction(Protocol[Arguments, Result_co, Done_co]):
 
 
 class CachedArguments(TypedDict, total=False):
-    """The keyword arguments of `cached`, for type checkers. docs/python-reference.md describes them."""
+    """The keyword arguments of `cached`."""
 
     ttl: Ttl
+    """How long a result is fresh. By default, it does not expire."""
     stale: Ttl
-    lease: Ttl
-    key: Callable[..., Key] | None
-    serializer: Serializer
-    typed: bool
-    ignore: str | Iterable[str]
+    """For how much longer it is served while one caller refreshes it. A refresh that takes longer stores nothing."""
     stale_if_error: bool
+    """If a refresh raises, log a warning and return the stale result. Nobody tries again for one `lease`."""
+    lease: Ttl
+    """When another caller takes over from one that has died or is slow, after 10 s by default. After an exception, that
+    happens at once. A slow caller can still store its result for another 300 s."""
+    serializer: Serializer
+    """Any object with `dumps` and `loads`, by default `json`. Pass `pickle` only if you trust everyone who can write to
+    the cache, because a pickle can run code in your process."""
+    typed: bool
+    """Convert results to the type of the return annotation, with pydantic 2.11 or later, or else with msgspec. A result
+    that this would change is returned uncached, with a warning. Examples are a key that the model lacks, a `SecretStr`,
+    an instance of a subclass, or a time in a zone such as `Europe/Berlin`. A result that cannot be converted raises
+    `TypeError`, and a stored value that does not fit is a miss. A database row fills a `NamedTuple` by position, so
+    name the columns like its fields."""
+    key: Callable[..., Key] | None
+    """A function of the same arguments that returns the key. You need it for a lambda, a closure, and a class from a
+    factory, because a generated key knows only their names."""
+    ignore: str | Iterable[str]
+    """The names of arguments that are no part of the key."""
     near: bool | Key
+    """Keep results in the near cache. With `key`, pass the prefix of those keys in place of `True`."""
     shared: bool
+    """With `near`, give all callers the same object, which they must not change."""
 
 
 class CachedOptions:

@@ -61,7 +61,17 @@ def _in_thread(name: str) -> Callable[..., Coroutine[Any, Any, Any]]:
 
 
 class ZephyrCache(BaseCache):  # type: ignore[misc]  # Django has no types
-    """The `BACKEND` of an alias. Its `close` does nothing: Django calls it after each request, on a shared client."""
+    """The `BACKEND` of an alias in Django. Its `close` does nothing, because a process shares one client.
+
+    `OPTIONS` takes the arguments of `Client`, but `near` is `True` or `False`, and `hook` can be a dotted path. Without
+    a `LOCATION`, the backend uses `ZEPHYR_URL`.
+
+    With `ignore_exceptions`, an outage or a value that is too large gives a miss, or a write that reports no success.
+    `add`, `incr`, conditional writes and locks still raise, because their result decides what your code does next.
+
+    The methods that take a pattern walk all keys of the cluster, so use `delete_many` if you know the keys. Of
+    django-redis, it lacks `client`, `pexpire`, `expire_at`, and the methods for sets, sorted sets and hashes.
+    """
 
     def __init__(self, location: str | Iterable[str] | None, params: Mapping[str, Any]) -> None:
         """Raises ImproperlyConfigured. Nothing is sent yet."""
