@@ -106,7 +106,7 @@ def test_bounds_are_those_of_the_settings():
     parameters = openapi.document(Settings(id="n1", replicas=5))["components"]["parameters"]
     assert parameters["r"]["schema"]["anyOf"][1]["maximum"] == 5
     document = openapi.document(Settings(id="n1", value_max=12345))
-    assert "12345" in document["paths"]["/kv/{key}"]["put"]["requestBody"]["description"]
+    assert "The value: any bytes, at most 12345 " in document["paths"]["/kv/{key}"]["put"]["requestBody"]["description"]
 
 
 async def test_every_field_of_info_is_described():
