@@ -11,6 +11,7 @@ import click
 
 from zephyr.cli.client import credential_options, credentials, duration_s, exit_codes
 from zephyr.cli.copy_reports import CopyReport, DryRunReport, KeysReport, VerifyReport
+from zephyr.cli.key_arguments import prefix_option
 from zephyr.cli.keys import prefix_warnings
 from zephyr.cli.lists import ListOption
 from zephyr.cli.options import WholeNumber
@@ -69,7 +70,7 @@ def _parse_urls(_context: click.Context, parameter: click.Parameter, text: str) 
     "--to", "target_urls", required=True, callback=_parse_urls, cls=ListOption, metavar="URL,...",
     help="Nodes of the target cluster, or a Redis URL.",
 )  # fmt: skip
-@click.option("--prefix", default="", metavar="TEXT", help="Literal key prefix, not a pattern.")
+@prefix_option()
 @click.option("--overwrite", is_flag=True, help="The source wins: replace keys that the target already has.")
 @click.option("--keep", is_flag=True, help="The target wins: keep such keys, even if their values differ.")
 @click.option(

@@ -34,6 +34,19 @@ def database_option(command: Command) -> Command:
     )(command)  # fmt: skip
 
 
+def prefix_option(default: str | None = "", remark: str = "") -> Callable[[Command], Command]:
+    """Add --prefix to a command. It may be given only once: click would silently drop all but the last."""
+
+    def only(_context: click.Context, _option: click.Parameter, prefixes: tuple[str, ...]) -> str | None:
+        if len(set(prefixes)) > 1:
+            raise click.BadParameter("only one is possible; run the command once for each prefix")
+        return prefixes[0] if prefixes else default
+
+    return click.option(
+        "--prefix", multiple=True, callback=only, metavar="TEXT", help=f"Literal key prefix, not a pattern.{remark}"
+    )
+
+
 def check_encoding(*, is_encoded: bool, is_literal: bool) -> None:
     """Raise UsageError if both options are given."""
     if is_encoded and is_literal:

@@ -20,6 +20,7 @@ from zephyr.cli.key_arguments import (
     encoding_options,
     key_argument,
     named_key,
+    prefix_option,
 )
 from zephyr.cli.keys import (
     deletion_warnings,
@@ -306,7 +307,7 @@ def _show_ttl(key: bytes, database: int, urls: list[str], timeout_s: float, outp
 
 
 @click.command()
-@click.option("--prefix", default="", metavar="TEXT", help="Literal key prefix, not a pattern.")
+@prefix_option()
 @click.option("--limit", type=WholeNumber(min=1), metavar="COUNT", help="Maximum number of keys. Default: all keys.")
 @click.option("--encoded", "is_encoded", is_flag=True, help="Percent-encode all but letters, digits and - . _ ~")
 @click.option("-0", "--null", "is_raw", is_flag=True, help="Escape nothing, and end each key with NUL, for `xargs -0`.")
@@ -357,7 +358,7 @@ def _null_terminated(encoded: str) -> bytes:
 
 
 @click.command()
-@click.option("--prefix", metavar="TEXT", help="Literal key prefix, not a pattern. '' selects all keys.")
+@prefix_option(default=None, remark=" '' selects all keys.")
 @click.option("--literal", "is_literal", is_flag=True, help="Do not warn of a prefix that looks like a pattern.")
 @database_option
 @client_options
