@@ -139,6 +139,6 @@ def test_a_flush_by_what_looks_like_a_pattern_ends_with_the_warning_unless_it_is
 
 
 @pytest.mark.parametrize("command", ["scan", "flush", "copy --from redis://127.0.0.1:1 --to http://127.0.0.1:1"])
-def test_a_second_prefix_is_refused_instead_of_replacing_the_first(command, capfdbinary):
+def test_a_second_prefix_is_refused_instead_of_replacing_the_first(command, node, capfdbinary):
     code, _, error = run(capfdbinary, *command.split(), "--prefix", "page:", "--prefix", "cart:")
     assert (code, "once for each prefix" in error) == (64, True)

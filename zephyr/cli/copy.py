@@ -107,7 +107,7 @@ def copy(
 ) -> int:
     """Copy keys of all databases with their TTLs, between clusters or from and to Redis. It is safe to run again.
 
-    The exit code is 1 if keys are left out: other types, such as streams, or keys that the target refused. So it is
+    The exit code is 1 if keys are left out: other types, such as streams, or keys that the target refused. It is also 1
     if the target keeps a key with another value, unless --overwrite or --keep says which side wins.
 
     The copy does not follow later changes, so stop the source's writers first. With --keep, clients can already use the
@@ -118,7 +118,7 @@ def copy(
       http://node:8080                     a cluster; collections need its Redis port too
       http://node:8080,redis://node:6379   the same, if that port is mapped
       redis://:PASSWORD@host:6379          Redis, Valkey, or a node of a Redis Cluster
-      redis://host/3                       only this database, or the one that it becomes
+      redis://host/3                       database 3 only, as the source or the target
       rediss://host?ssl_ca_certs=ca.crt    with TLS; ssl_certfile and ssl_keyfile work too
 
     Short strings travel fastest, in pipelines, if both sides have a Redis port. A user of Redis's ACLs needs +@read and

@@ -78,8 +78,8 @@ class BaseClient(Generic[Done, AnyLock]):
 
         A generated key can hold `None`, numbers, strings, bytes, enums, UUIDs, decimals, paths, addresses, dates, times
         and classes, and collections, dataclasses and models of those. Any other argument raises TypeError. `1` and
-        `1.0` give different keys. A dict in another order is another call with the same key, so calls that alternate
-        between two orders miss each time.
+        `1.0` give different keys. Dicts that differ only in their order share a key, but not a result, so calls that
+        alternate between two orders miss each time.
 
         If the cluster is down or a result is too large, the function still returns its result. If the cluster refuses
         the call, as for a wrong token, it raises.

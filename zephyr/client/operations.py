@@ -83,8 +83,8 @@ class Options(TypedDict, total=False):
     create a context only after `patch_all()`."""
     timeout: float
     """The seconds that one attempt may take, 5 by default. If you raise the nodes' `--request-timeout`, raise this with
-    it. If the whole cluster hangs, a call raises after a little more than twice this time, and a cached function runs
-    uncached after once."""
+    it. If the whole cluster hangs, a call raises after a little more than twice this time. A cached function waits
+    for it only once, and then runs uncached."""
     retries: int
     """Further attempts after transient errors, 3 by default. If you set it, even to 3, a call gives each address its
     whole `timeout` in each round, and so waits much longer in an outage. A flush always does."""

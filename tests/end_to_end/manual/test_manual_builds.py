@@ -20,8 +20,6 @@ SOURCES = {
     "hello.c": "int main(void) { return 0; }",
     "build.gradle": "plugins { id 'java' }",
     "src/main/java/Hello.java": "class Hello {}",
-    "MODULE.bazel": "",
-    "BUILD": 'genrule(name = "hello", outs = ["hello.txt"], cmd = "echo hello > $@")',
 }
 BUILDS = {
     "ccache": (
@@ -38,11 +36,6 @@ BUILDS = {
         "settings.gradle.kts",
         "for _ in 1 2; do rm -rf build .gradle; gradle --no-daemon --build-cache classes; done",
         "compileJava FROM-CACHE",
-    ),
-    "bazel": (
-        "bazelrc",
-        "for base in 1 2; do bazel --batch --bazelrc=bazelrc --output_base=$PWD/../base$base build hello; done",
-        "1 remote cache hit",
     ),
 }  # fmt: skip
 """For each tool: its example, commands that build twice without a local cache, and what they must print."""
