@@ -42,7 +42,7 @@ class Reader:
                 self.exports.append(command)
             else:
                 self.repeat_until_shown(command, shown)
-            if command.startswith("zephyr token new "):
+            if "zephyr token new " in command:
                 block_until(self.have_all_loaded, "all nodes have loaded the new token")
 
     def have_all_loaded(self):

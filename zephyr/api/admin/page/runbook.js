@@ -3,8 +3,12 @@
 export const RUNBOOK = {
   "zephyroutvoted": [
     ["text", "Requests fail, because the silent nodes may be serving on the other side of a partition. First check whether those machines are really down. If they run, repair the network, because evicting nodes that run makes two sides."],
-    ["text", "If they are down, start them, and the cluster recovers by itself. To go on without them, run this at a surviving node. It needs a working etcd, so if most of etcd's members are down too, bring those back first."],
+    ["text", "If they are down, start them, and the cluster recovers by itself. To go on without them, run this at a surviving node:"],
     ["commands", "zephyr evict --silent"],
+    ["text", "That command needs a working etcd. If etcd ran on the lost machines, it has lost its majority too, so first start an empty one. Leave the surviving nodes running, because they write their ring into it:"],
+    ["item", "Stop the surviving member of etcd, and move its data folder aside."],
+    ["item", "Set its `ETCD_INITIAL_CLUSTER` to that member alone, and start it."],
+    ["item", "Keep the old members stopped for good, and add new ones later."],
     ["text", "Either way, the machines have lost what was in their memory. Afterwards, read what `zephyr health --cluster` says about lost data."],
   ],
   "members-awaited": [
@@ -14,7 +18,7 @@ export const RUNBOOK = {
   "zephyrdatalost": [
     ["text", "More nodes failed together than the replicas could cover. The cluster works again, so the health check passes, but it keeps a report for 24 hours. The report counts slots, and a tenth of the slots is about a tenth of your keys. `zephyr explain KEY` says whether a particular key is affected."],
     ["item", "A slot is `lost` if all its owners were lost. Its keys miss until your application writes them again."],
-    ["item", "A slot is `at-risk` if two owners were lost. If the third had missed a write, that key is gone or has an older value. Usually it has missed none."],
+    ["item", "A slot is `at-risk`, or \"may have lost\" writes, if two owners were lost. If the third had missed a write, that key is gone or has an older value. Usually it has missed none."],
     ["text", "An older value is the greater danger, because nothing looks wrong. So if slots are at risk, flush the prefixes in which one would do harm, in each database:"],
     ["commands", "zephyr flush --prefix price:"],
     ["text", "To prevent a repeat, give nodes that can fail together the same `--zone`, or raise `--replicas`. A write with a lower quorum than `--write-quorum` can be lost without a report."],
@@ -42,7 +46,8 @@ export const RUNBOOK = {
   ],
   "zephyretcdaway": [
     ["text", "Reads and writes work, but if a node dies now, its replicas are not replaced. The finding names the reason and its remedy, and `zephyr doctor` tries each address from a node's machine."],
-    ["text", "Running nodes follow when you replace etcd's members, but a starting node knows only `--etcd`, so keep that setting current. To restore etcd from a backup, first stop all of its old members, and start the new ones at addresses that are in `--etcd`."],
+    ["text", "To replace a member of etcd, run `etcdctl member remove` for the old one, and `etcdctl member add` for the new one. Then set up the new machine, with the variables that this has printed. Running nodes follow by themselves, but a starting node knows only `--etcd`, so keep that setting current."],
+    ["text", "To restore etcd from a backup, first stop all of its old members, and start the new ones at addresses that are in `--etcd`."],
   ],
   "zephyrboundnear": [
     ["text", "At the limit, requests wait and are then refused. The finding names the limit:"],
