@@ -22,7 +22,7 @@ _SHARED_FROM = 3
 
 def cli_page() -> str:
     """Return the whole page."""
-    commands = list(_commands(click.Context(zephyr, info_name="zephyr")))
+    commands = list(_commands(click.Context(zephyr, info_name="zephyr", **zephyr.context_settings)))
     uses = Counter(row for context in commands for row in _options(context))
     shared = [row for row, count in uses.items() if count >= _SHARED_FROM]
     sections = [block for context in commands for block in _section(context, shared)]
