@@ -26,7 +26,9 @@ FIRST_ON_NODE_24 = {
     "actions/setup-java": 5, "mamba-org/setup-micromamba": 3,
 }  # fmt: skip
 """The first major version of each action that runs on Node 24. GitHub has retired Node 20."""
-ADVISORY = {f".ci/nightly {job}" for job in ("seeds", "operate-samples", "fuzz", "mutations", "newest", "kind")}
+ADVISORY = {
+    f".ci/nightly {job}" for job in ("seeds", "operate-samples", "fuzz", "mutations", "newest", "kind", "builds")
+}
 
 pytestmark = pytest.mark.skipif(not shutil.which("git"), reason="needs git")
 
