@@ -32,6 +32,7 @@ async def document(served, target):
     return json.loads(answer.body)
 
 
+@pytest.mark.smoke
 async def test_the_browser_lists_previews_and_sums_the_live_keys_of_a_group(served):
     live = {b"hits:{t}%d" % number: UnpackedEntry(b"12") for number in range(150)}
     put_group(served, b"{t}", live | {b"old:{t}": UnpackedEntry(b"1", b"", now().unix_ms - 1)})

@@ -74,6 +74,7 @@ async def test_a_dead_member_keeps_its_name_when_another_container_gets_its_addr
     assert list(names._containers) == [ONE]
 
 
+@pytest.mark.smoke
 async def test_a_member_that_was_always_cut_off_has_a_name(server):
     assert await shown(server, row(gossip="unknown")) == ["deploy-node-1"]
 

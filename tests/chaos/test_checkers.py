@@ -571,6 +571,7 @@ def test_a_run_that_served_too_little_is_unknown_and_not_green():
     assert not check(refused.history).is_served, "most of it was refused"
 
 
+@pytest.mark.smoke
 def test_a_violation_is_red_however_little_was_served():
     assert check(busy(40).get("v0", 50, 0.1).history).verdict("stale-reads").colour == "red"
 

@@ -71,6 +71,7 @@ def test_an_etcd_that_is_unavailable_changes_no_ring():
         assert item.failed == 0
 
 
+@pytest.mark.smoke
 def test_a_wiped_etcd_is_whole_again_only_when_every_node_has_seen_it():
     driver = SimulatedDriver(NODES, 4)
     report = play(SCENARIOS["wipe-etcd"], driver=driver)

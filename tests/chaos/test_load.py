@@ -218,6 +218,7 @@ async def test_a_refused_connection_is_no_operation_and_the_next_node_is_asked(s
     assert [node_id for node_id, is_ready in load._ready.items() if is_ready] == ["n1"], "nor are they asked again"
 
 
+@pytest.mark.smoke
 async def test_a_request_that_nobody_takes_failed(start):
     load = (await start(0, "n8", "n9", **PUTS))[0]
     operations = await operations_of(load, 5)
@@ -327,6 +328,7 @@ def test_a_kill_is_written_down_at_once_and_ends_with_the_restart():
 # --- afterwards ---------------------------------------------------------------------------------------
 
 
+@pytest.mark.smoke
 async def test_the_replicas_of_every_key_are_recorded_from_each_node_that_answers(start):
     load, node = await start(keys=2)
     names = ("node", "owner", "in_sync", "state", "version")

@@ -212,6 +212,7 @@ def test_a_machine_without_the_package_says_so(run_command, monkeypatch):
     assert err == "zephyr: the package zephyr.chaos is not installed here; run this command from a checkout\n"
 
 
+@pytest.mark.smoke
 def test_the_list_shows_which_drivers_support_each_scenario(run_command):
     code, out, _ = run_command("list")
     rows = dict(line.split("\t")[::2] for line in out.splitlines()[1:])

@@ -35,6 +35,7 @@ def command(monkeypatch):
     return run
 
 
+@pytest.mark.smoke
 def test_each_commit_gets_the_same_seeds_of_every_scenario(command):
     assert {case.scenario for case in command("--tier", "ci") if case.seed == 1} == set(SCENARIOS)
 

@@ -286,6 +286,7 @@ def test_the_search_agrees_with_trying_every_order():
     assert 50 < sum(found) < 250
 
 
+@pytest.mark.smoke
 def test_the_command_judges_a_file_of_calls_and_shows_the_key_s_history(tmp_path, capfd):
     path, history = tmp_path / "history.jsonl", history_of(BAD["a token is taken twice"])
     write_history(path, history)

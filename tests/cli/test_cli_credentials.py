@@ -66,6 +66,7 @@ def test_a_token_that_came_by_https_never_reaches_a_member_in_plain_text(locked,
     assert not node.requests
 
 
+@pytest.mark.smoke
 def test_each_cluster_of_a_copy_gets_only_its_own_token(locked, node, capfdbinary):
     for flags in ((), ("--from-token", "old")):
         node.will_answer(200, {"cluster_version": 1})

@@ -122,6 +122,7 @@ def test_a_node_without_a_diagnosis_gets_the_release_that_is_needed(node, capfdb
     assert (code, out, "release 0.10 or later" in err) == (1, b"", True)
 
 
+@pytest.mark.smoke
 def test_a_finding_is_printed_as_text_and_leaves_the_exit_code_alone_but_is_not_called_healthy(node, capfdbinary):
     found = {"code": "partition", "severity": "warning", "summary": "n\x1b5", "evidence": ["Seen."], "past": False}
     found |= {"impact": "Felt.", "next_step": "Repair.", "runbook": "findings"}

@@ -8,6 +8,8 @@ import sys
 import threading
 import time
 
+import pytest
+
 from tests.support.cli.documents import CERTIFICATE, EVENT, WITNESSED
 from tests.support.cli.scripted_node import refused, run
 from tests.support.waiting import WAIT_MAX_S
@@ -124,6 +126,7 @@ def stream_of(*events):
     return ": still here\n\n".join(["id: 5\n" + text for text in texts]).encode()
 
 
+@pytest.mark.smoke
 def test_followed_events_are_printed_until_the_node_is_gone(node, capfdbinary):
     stream = stream_of(("overflow", {"lost": 3}), ("member-dead", EVENT), ("view", VIEW))
     node.will_answer(200, stream, Content_Type="text/event-stream")
@@ -199,6 +202,7 @@ def test_ctrl_c_ends_following_without_a_complaint():
                 assert process.stderr.read() == b""
 
 
+@pytest.mark.smoke
 def test_a_certificate_is_printed_in_a_few_lines(node, capfdbinary):
     node.will_answer(200, CERTIFICATE)
     node.will_answer(200, CERTIFICATE)

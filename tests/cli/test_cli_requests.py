@@ -168,6 +168,7 @@ def test_urls_are_read_as_people_type_them(form, node, nobody, capfdbinary, monk
     assert run(capfdbinary, "get", "k") == (0, b"value", "")
 
 
+@pytest.mark.smoke
 def test_options_take_the_spellings_of_settings_and_a_space_is_never_sent_as_a_plus(node, capfdbinary):
     node.will_answer(200, {"keys": [], "cursor": None})
     assert run(capfdbinary, "scan", "--prefix", "a +", "--limit", "1e2", "-o", "JSON", "--timeout", "1 min")[0] == 0

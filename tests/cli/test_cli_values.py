@@ -241,6 +241,7 @@ def test_a_miss_hints_at_other_databases_unless_one_was_chosen(command, node, ca
         assert ("--database" in refused(run(capfdbinary, *command, *chosen), 3)) == (not chosen)
 
 
+@pytest.mark.smoke
 def test_explain_names_the_other_databases_that_have_a_missing_key(node, capfdbinary, monkeypatch):
     monkeypatch.setattr("zephyr.cli.databases.SEARCH_MAX_S", NEVER_S)
     absent = {**EXPLAINED, "database": 0, "replicas": EXPLAINED["replicas"][1:]}

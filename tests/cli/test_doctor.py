@@ -120,6 +120,7 @@ async def test_an_id_that_is_registered_at_another_address_gets_a_warning():
         await etcd.close()
 
 
+@pytest.mark.smoke
 async def test_the_advice_for_an_unreachable_etcd_says_how_to_run_without_one():
     [item] = await found("etcd", etcd=(f"127.0.0.1:{free_port()}",))
     assert "--etcd none" in item.advice
@@ -139,6 +140,7 @@ async def test_memory_that_the_advice_names_passes_the_check():
     assert item.result == "ok"
 
 
+@pytest.mark.smoke
 def test_the_exit_code_shows_scripts_that_a_check_failed(capfd):
     ports = [f"--{name}=127.0.0.1:{free_port()}" for name in ("http", "peer", "gossip")]
     assert main(["doctor", "-o", "json", "--etcd", "none", "--memory", "64MiB", *ports]) == 0
@@ -182,6 +184,7 @@ async def test_the_advice_mentions_tls_when_it_meets_a_plain_etcd():
     assert "TLS" in item.advice
 
 
+@pytest.mark.smoke
 async def test_tokens_and_certificates_are_read_and_an_open_node_is_named(tmp_path):
     files = ClientSecrets(tmp_path)
 

@@ -168,6 +168,7 @@ def test_nodes_that_answer_within_the_timeout_fail_no_call(site, latency_s):
     assert (slow.cache.stats().errors, slow.cache.stats().misses) == (0, 0)
 
 
+@pytest.mark.smoke
 def test_an_ignored_outage_counts_what_the_caller_was_given(site):
     hung = site()
     hung.answer_after(HUNG)

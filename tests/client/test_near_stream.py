@@ -255,6 +255,7 @@ async def test_the_stream_has_the_tls_settings_and_headers_of_a_session(streamer
     assert "gzip" not in server.requests[0]
 
 
+@pytest.mark.smoke
 async def test_a_session_that_verifies_servers_makes_the_stream_do_so(streamer, tmp_path):
     server = streamer(tls=server_tls(tmp_path)[0])
     async with aiohttp.ClientSession() as session:

@@ -153,6 +153,7 @@ def test_a_release_goes_on_at_another_node(model):
     assert (cluster.hung, cluster.leases(), cluster.took_s < 0.5) == ({0}, [], True)
 
 
+@pytest.mark.smoke
 def test_a_permit_is_drawn_again_at_another_node(model, monkeypatch):
     monkeypatch.setattr("zephyr.client._memoize.fills.FILLERS_AWAITED_MAX", -1)
     cluster = model("permit")
@@ -267,6 +268,7 @@ def test_sweeps_for_claims_that_have_timed_out_add_few_requests(model, latency_s
     assert 0 < looks <= looks_max
 
 
+@pytest.mark.smoke
 def test_a_sweep_rarely_looks_at_slow_nodes(model):
     cluster = model("claim")
     cluster.run(cluster.call())

@@ -295,6 +295,7 @@ def test_a_file_that_cannot_be_read_is_one_line_and_exit_code_64(capsys, tmp_pat
         assert err.count("\n") == 1
 
 
+@pytest.mark.smoke
 def test_a_secret_is_never_shown(capsys, monkeypatch):
     monkeypatch.setenv("ZEPHYR_ETCD_PASSWORD", "swordfish")
     monkeypatch.setenv("ZEPHYR_ETCD_USER", "root")

@@ -53,6 +53,7 @@ def test_a_redis_conf_without_equivalents_is_named_as_such(refusal):
     assert refusal("daemonize yes").endswith('redis.conf, but this file must be TOML, as in memory = "1GiB"\n')
 
 
+@pytest.mark.smoke
 def test_a_directive_that_was_pasted_into_toml_is_found(refusal):
     error = refusal('replicas = 3\n\nmaxclients 100\nmemory = "1G"')
     assert error.startswith("line 3 ")

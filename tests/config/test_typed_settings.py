@@ -249,6 +249,7 @@ def test_a_node_warns_of_a_repeated_flag_in_the_format_of_its_log(capsys, monkey
     assert "--join A,B" in json.loads(err)["detail"]
 
 
+@pytest.mark.smoke
 def test_a_setting_under_the_package_name_gets_a_warning_but_a_build_variable_does_not(capsys, monkeypatch):
     for name in ("MEMORY", "COMPILED", "IMAGE", "KEYS"):
         monkeypatch.setenv(f"ZEPHYRCACHE_{name}", "1")

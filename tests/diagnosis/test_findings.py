@@ -97,6 +97,7 @@ def test_probes_blame_the_node_that_they_have_in_common(name, size):
     assert Documents(size).probe(delay_s).found() == found
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize(("overloaded", "found"), [("n3", "busy n3"), ("n2", "unreliable-node n3")])
 def test_a_node_that_is_late_while_it_turns_clients_away_is_only_busy(overloaded, found):
     documents = Documents().probe(PROBES["stalling"][0])

@@ -113,6 +113,7 @@ async def test_services_come_by_priority_then_by_weight_and_each_target_is_resol
         assert not resolved.is_complete, "one target has no address"
 
 
+@pytest.mark.smoke
 async def test_services_without_an_address_are_one_failure():
     async with name_server() as server:
         server.set_services("_gone._udp.test", (1, 1, 1, "gone.test"), (2, 1, 1, "away.test"))

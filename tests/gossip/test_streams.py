@@ -41,6 +41,7 @@ from zephyr.protocol.events import (
 )
 
 
+@pytest.mark.smoke
 async def test_a_stream_carries_a_request_and_its_reply():
     async with pair() as (one, two):
         two.answer = lambda _event: (encode_message(large_sync()),)

@@ -323,6 +323,7 @@ async def test_a_member_whose_port_is_blocked_answers_on_its_own_connection(worl
     assert reason.startswith("no member reaches n2: ")
 
 
+@pytest.mark.smoke
 async def test_a_third_member_passes_on_what_two_others_copy_from_each_other(world):
     n1, n2, n3 = [await world.node(f"n{number}") for number in (1, 2, 3)]
     n1.set_peers(changed(n2.member, peer=CLOSED_PORT), n3.member)

@@ -45,6 +45,7 @@ def run_and_replicate(key, *block):
     return replies
 
 
+@pytest.mark.smoke
 def test_any_range_goes_alone_in_a_transaction_or_in_a_script(monkeypatch):
     monkeypatch.setattr(pruning, "NAMED_BYTES_MAX", 1000)
     monkeypatch.setattr(pruning, "PIECE_MEMBERS_MAX", 20)

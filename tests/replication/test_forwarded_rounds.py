@@ -189,6 +189,7 @@ def failures_behind_a_plain_write(last_reply):
     return failures(peers)
 
 
+@pytest.mark.smoke
 def test_a_proposal_without_a_known_witness_does_not_succeed_behind_a_plain_write():
     found = failures_behind_a_plain_write(LOST)
     assert found == [UNKNOWN, UNKNOWN], "the second reply includes the first update, which may run again"

@@ -235,6 +235,7 @@ def test_a_delivered_hint_leaves_its_version_without_a_value(hint):
     assert is_outdated(target.store, BETWEEN)
 
 
+@pytest.mark.smoke
 def test_a_head_whose_body_is_gone_before_its_fetch_leaves_its_version():
     source, owner = (build(*ids) for ids in (["n1"], ["n1", "n2"]))
     members = [b"%0100d" % number for number in range(1000)]

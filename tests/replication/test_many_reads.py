@@ -81,6 +81,7 @@ def test_a_value_whose_deletion_is_forgotten_is_not_returned(reader):
     assert values(cluster.ask(reader, ManyReadRequest([KEY]))) in ([None], [...])
 
 
+@pytest.mark.smoke
 def test_a_peer_that_hangs_is_replaced_by_one_more_call():
     cluster = filled()
     cluster.ask("n0", ManyReadRequest(KEYS))

@@ -54,6 +54,7 @@ def test_if_the_owners_disagree_the_newest_list_is_read_and_repaired_whole(clust
     assert [cluster[node_id].store.stored(SLOT, KEY) for node_id in IDS] == [record] * 3
 
 
+@pytest.mark.smoke
 def test_the_replies_of_an_owner_that_has_missed_a_forgotten_deletion_do_not_count(cluster):
     write_list(cluster, ITEMS, *IDS)
     cluster.wait(10)

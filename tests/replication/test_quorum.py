@@ -290,6 +290,7 @@ def test_a_write_that_most_owners_have_applied_is_not_put_above_a_later_deletion
     assert (write.outcome.failure, write.outcome.version, write.outcome.hinted) == (None, first, ())
 
 
+@pytest.mark.smoke
 def test_the_answer_to_a_repair_counts_as_late_as_any_other_answer():
     write = write_to(3)
     write.applied("a")

@@ -37,6 +37,7 @@ async def test_each_command_of_a_pipeline_has_the_whole_limit_of_work(served, re
     assert await redis.read(34) == [1] * 34
 
 
+@pytest.mark.smoke
 async def test_a_read_of_several_sets_holds_no_more_than_the_limit_of_their_replies(served, redis, monkeypatch):
     monkeypatch.setattr("zephyr.api.resp.run.fan_out.SETS_BYTES_MAX", 1 << 20)
     monkeypatch.setattr("zephyr.api.resp.run.fan_out.VALUES_BYTES_MAX", 0)

@@ -73,6 +73,7 @@ async def test_a_script_pops_from_a_list_of_a_group(redis):
     assert await redis(pop, pop) == [[[b"a"]], ["$-1"]]
 
 
+@pytest.mark.smoke
 async def test_a_script_that_calls_server_may_remove_several_keys(redis):
     await redis("MSET a 1 b 1")
     assert await redis(["EVAL", "return server.call('del', KEYS[1]) + server.call('del', 'b')", 1, "a"]) == 2

@@ -170,6 +170,7 @@ def test_commands_behind_a_redirected_one_follow_it_although_the_slot_has_come_b
     assert (connection("SET k 4"), connection.link.has_quit) == (None, False)
 
 
+@pytest.mark.smoke
 def test_a_pipeline_that_outlasts_the_hold_ends_its_connection(world):
     connection = world.connect("b")
     connection("SET k 1")

@@ -125,6 +125,7 @@ def test_a_restart_moves_only_the_clients_of_that_node_away_and_back(name):
     assert world.moved() == own
 
 
+@pytest.mark.smoke
 def test_no_sentinel_names_a_node_that_is_not_ready_and_a_lost_report_is_repeated():
     world = BalancedNodes()
     world.nodes["b"].is_ready, world.is_losing = False, True

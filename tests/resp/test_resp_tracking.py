@@ -180,6 +180,7 @@ async def test_a_read_of_more_keys_than_a_command_can_track_is_followed_by_dropp
     assert ("push", ALL) in client.order[client.order.index(replies) :]
 
 
+@pytest.mark.smoke
 async def test_prefixes_have_limits_and_a_refusal_changes_nothing(served):
     client = await tracking(served, "BCAST PREFIX held")
     many = [word for number in range(PREFIXES_MAX) for word in ("PREFIX", f"{number:04}")]

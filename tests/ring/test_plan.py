@@ -27,6 +27,7 @@ def test_a_plan_counts_the_slots_that_the_next_ring_really_moves(after):
         assert move == SlotMove(node_id, len(owned), len(owns), len(owns - owned), len(owned - owns))
 
 
+@pytest.mark.smoke
 def test_a_ring_that_stays_moves_nothing():
     assert all((move.gained, move.lost) == (0, 0) for move in moves(ring("n1", "n2"), "n1", "n2").values())
 

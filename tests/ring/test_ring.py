@@ -557,6 +557,7 @@ def test_a_derived_table_equals_the_whole_one_slot_for_slot(always_derived, virt
     assert all_owners(ring) == whole
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("token", [0, 1 << 49, (1 << 64) - 1])
 def test_a_newcomer_whose_token_is_that_of_all_others_is_derived_by_its_id(always_derived, monkeypatch, token):
     monkeypatch.setattr(ring_module, "_tokens", lambda *_: [token])

@@ -29,6 +29,7 @@ async def disk(file):
     task.cancel()
 
 
+@pytest.mark.smoke
 async def test_an_exit_waits_for_the_last_record_and_an_empty_one_removes_the_file(disk, file):
     assert await disk.load() is None
     disk.keep(KeepRing(b"first"))

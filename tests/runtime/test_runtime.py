@@ -68,6 +68,7 @@ def make_runtime():
     return runtime
 
 
+@pytest.mark.smoke
 async def test_a_request_that_waits_for_an_earlier_moment_moves_the_timer_forward(runtime):
     node, began_s = runtime.node, monotonic_s()
     node.due_s = began_s + WAIT_MAX_S

@@ -356,6 +356,7 @@ async def test_a_folder_that_is_unusable_or_missing_has_no_room(tmp_path):
     assert await (await opened("")).reserve(1) == ("it has no --state-dir", "")
 
 
+@pytest.mark.smoke
 async def test_the_problem_of_an_outdated_file_ends_when_it_can_be_removed(folder, monkeypatch):
     disk = await loaded(folder)
     with monkeypatch.context() as patch:
@@ -434,6 +435,7 @@ async def test_saving_holds_two_pieces_at_most_and_lets_the_loop_turn(folder, mo
     assert max(ahead) < 2 * PIECE_BYTES
 
 
+@pytest.mark.smoke
 async def test_long_work_logs_its_progress(folder, monkeypatch):
     monkeypatch.setattr(state_disk, "PROGRESS_PERIOD_S", 0)
     with capture_logs() as lines:
@@ -443,6 +445,7 @@ async def test_long_work_logs_its_progress(folder, monkeypatch):
         assert [line["bytes"] for line in lines if line["event"] == event] == [0, 1000, 2000]
 
 
+@pytest.mark.smoke
 async def test_files_that_no_node_can_use_any_more_are_removed(folder):
     running = await opened(folder, "running")
     for name in ("old@dev.state", "torn@dev.part", "torn@dev.lock", "old@other.state", "old@dev.txt", "notes.state"):

@@ -49,7 +49,7 @@ async def reach_all() -> list[dict]:
     for number, address in enumerate(ADDRESSES):
         assert is_address(address), address
         gossip.execute(SendDatagram(address, (PING,)))
-        gossip.execute(OpenStream(number, address, (PING,), 0.2))
+        gossip.execute(OpenStream(number, address, (PING,), 0.02))
         peers.set_peers([Member("n2", "", "", address, 1)])
         async with asyncio.timeout(WAIT_MAX_S):
             await told.get()

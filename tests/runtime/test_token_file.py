@@ -62,6 +62,7 @@ def test_a_secret_in_place_of_its_path_is_not_repeated(content):
         parse_setting("tokens", content)
 
 
+@pytest.mark.smoke
 def test_new_tokens_are_printed_or_appended(tmp_path, capsys):
     file = tmp_path / "tokens"
     assert main(["token", "new", "app", "Write", "--file", str(file)]) == 0

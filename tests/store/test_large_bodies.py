@@ -283,6 +283,7 @@ def test_a_snapshot_that_takes_the_deltas_between_its_pages_ends_as_the_latest_r
         assert_like(snapshot.body(), body.items(0, body.count), rng)
 
 
+@pytest.mark.smoke
 def test_pinned_revisions_give_way_to_values_when_they_are_idle_but_a_lent_one_not_before():
     store, writer = make_store(1 << 20), Writer()
     for keep in store.bodies.pin, store.bodies.lend:

@@ -183,6 +183,7 @@ def test_the_gaps_that_uploads_leave_do_not_take_the_store_below_its_floor(monke
     assert min(process.upload_in_vain(clients, writes=1) for clients in (1, 4, 1)) > 0.86
 
 
+@pytest.mark.smoke
 def test_once_the_gaps_of_an_upload_are_gone_other_gaps_shrink_the_store_as_before(monkeypatch):
     process = UploadTarget(monkeypatch, 32, 0)
     process.write(200)
@@ -261,6 +262,7 @@ def test_a_node_names_the_memory_that_its_largest_values_need(monkeypatch, value
     assert [call.kwargs["needed_mib"] for call in log.warning.mock_calls] == pytest.approx(needed, abs=10)
 
 
+@pytest.mark.smoke
 async def test_the_memory_of_a_state_file_is_returned_while_it_is_checked(monkeypatch):
     store, trimmed_at = Cache().store, []
     monkeypatch.setattr(memory_guard, "CALM_PERIOD_S", 0)

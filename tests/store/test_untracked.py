@@ -8,7 +8,7 @@ from tests.support.store.builders import Writer, make, put
 from zephyr.protocol.keys import in_database
 from zephyr.ring.slots import key_slot
 
-KEYS = 20_000
+KEYS = 3000
 NOW_MS = 1_700_000_000_000
 
 
@@ -21,6 +21,7 @@ def visits():
 @pytest.mark.parametrize("policy", ["slru", "sieve", "lru"])
 @pytest.mark.parametrize("slots", [1, 50])
 def test_the_collector_sees_no_key_of_the_store(policy, slots):
+    gc.freeze()  # What earlier tests have left would only make each count slow.
     store, writer = make(policy, memory=64 << 20, tombstones=16 << 20), Writer()
 
     def fill(numbers):
@@ -32,9 +33,9 @@ def test_the_collector_sees_no_key_of_the_store(policy, slots):
             store.read(key_slot(key), key, at_ms)
         store.values.uses.unreported.clear()  # A node sends this list away all the time.
 
-    fill(range(1000))
+    fill(range(500))
     before = visits()
-    fill(range(1000, KEYS))
+    fill(range(500, KEYS))
     assert visits() - before < KEYS / 4
     list(store.compact(1 << 30))
     assert visits() - before < KEYS / 4

@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 import pytest
 
-QUICK_SUM_S = 62.0
+QUICK_SUM_S = 34.0
 """What the tests that are chosen by their cost may take together. Those marked `smoke` come on top of it.
 
 Two workers share the time, and each must collect the tests first.

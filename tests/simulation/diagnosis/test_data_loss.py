@@ -217,6 +217,7 @@ def test_a_removed_node_that_takes_over_a_deserted_ring_empties_its_slots(end):
     assert [(it.nodes, slot_share(it.lost)) for it in cluster.reports()] == [(("n1", "n2"), 1)]
 
 
+@pytest.mark.smoke
 def test_a_sole_owner_that_wakes_in_a_deserted_ring_lacks_the_writes_to_its_own_slots_too():
     cluster = started(2, replicas=1)
     cluster.simulation.pause("n2", 20)

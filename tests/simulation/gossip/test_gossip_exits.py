@@ -17,6 +17,7 @@ def test_processes_that_end_at_once_are_known_within_two_seconds_to_all_that_are
     assert not world.false_deaths
 
 
+@pytest.mark.smoke
 def test_one_that_looks_exited_to_a_single_member_lives_on_beside_a_slow_one():
     world = GossipWorld(1)
     first, second, third = world.converged_start(3)
@@ -31,6 +32,7 @@ def test_one_that_looks_exited_to_a_single_member_lives_on_beside_a_slow_one():
     assert first.swim.size == 3
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("fault", ["process", "container", "silent", "firewall"])
 def test_only_the_end_of_a_process_whose_kernel_still_runs_is_a_certain_exit(fault):
     world = GossipWorld(1)

@@ -95,6 +95,7 @@ def test_a_node_that_leaves_is_never_called_dead():
     assert world.disagreements() == []
 
 
+@pytest.mark.smoke
 def test_a_restarted_node_takes_its_id_over():
     world = settled(10)
     world.crash(world.nodes["n4"])

@@ -57,6 +57,7 @@ def test_two_calls_and_their_answers_have_six_orders_of_which_a_bound_leaves_som
     assert counts == [6, 1, 3]
 
 
+@pytest.mark.smoke
 def test_beyond_the_bound_on_retries_a_run_is_still_judged():
     search = searched("set at n2, incr at n1; present; clocks n2 n1", Bounds(calls=1))
     assert search.cut_count > 0
@@ -93,6 +94,7 @@ def test_delivering_idle_answers_at_once_loses_no_history(case, bounds):
     assert histories(short) == histories(exact)
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize(
     ("start", "writer", "fetches"),
     [("large", "n1", False), ("large, n1 missed a delta", "n1", False), ("large, n1 missed two deltas", "n1", True),
@@ -184,6 +186,7 @@ def test_a_failure_prints_a_script_that_fails_alike_until_the_bug_is_gone(monkey
     assert capsys.readouterr().out.endswith("No violation.\n")
 
 
+@pytest.mark.smoke
 def test_an_exception_in_a_node_is_a_failure_with_a_script(monkeypatch):
     monkeypatch.setattr(Replica, "serve_write", lambda *_: 1 // 0)
     result = explore(parse_case("set at n4; absent"), Bounds())
@@ -191,6 +194,7 @@ def test_an_exception_in_a_node_is_a_failure_with_a_script(monkeypatch):
     assert result.script.splitlines()[1:] == ["#1 begins at n4: set 100", "n4 calls n1: WRITE record=100@0.0/n4"]
 
 
+@pytest.mark.smoke
 def test_the_command_prints_a_row_for_each_part_and_refuses_wrong_arguments(capsys):
     assert main(["--part", "pairs", "--case", "get at n4; absent", "--jobs", "1"]) == 0
     assert capsys.readouterr().out.splitlines()[1].split()[:3] == ["pairs", "1", "0"]

@@ -464,6 +464,7 @@ def test_a_founder_excuses_no_old_value_with_etcd_and_three_replicas(replicas, e
     assert (stale_values(watch), misses(watch)) == (excuses, {KEYS[0]: {Excuse.FOUNDER}})
 
 
+@pytest.mark.smoke
 def test_a_report_excuses_nothing_and_is_false_for_a_slot_that_has_lost_no_owner():
     cluster, watch = watched(replicas=1)
     now = cluster.instant()

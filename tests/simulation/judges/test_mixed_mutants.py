@@ -196,6 +196,7 @@ def test_a_rename_that_takes_an_evicted_key_for_a_deleted_one_is_red(monkeypatch
     assert any("outlives" in text for text in play())
 
 
+@pytest.mark.smoke
 def test_a_renamenx_that_replaces_its_new_key_is_red(monkeypatch):
     def play():
         calls = Calls()

@@ -174,6 +174,7 @@ def test_reads_may_fail_beside_a_hung_member_only_at_a_restarted_owner_and_until
     assert play.keys.held_up() == set()
 
 
+@pytest.mark.smoke
 def test_only_the_samples_suspend_nodes_and_try_all_partitions():
     play = Play(CLUSTERS["3-no-folder"])
     searched, sampled = ({step.action for step in play.choices(is_symmetric=it)} for it in (True, False))

@@ -2,6 +2,8 @@
 
 from collections import Counter
 
+import pytest
+
 from tests.support.simulation.large_hash import FIELDS, LargeHashClient, block, hset
 from tests.support.simulation.replication import owners_of
 from tests.support.simulation.updates import KEY, keys_of
@@ -22,6 +24,7 @@ SCALE = 100
 SLICE_WORK = slices.SLICE_WORK // SCALE
 
 
+@pytest.mark.smoke
 def test_all_kinds_share_one_allowance_and_each_makes_progress(monkeypatch):
     client, turns = LargeHashClient(), Counter()
     cluster = client.cluster

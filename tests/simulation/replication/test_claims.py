@@ -28,5 +28,6 @@ def test_a_seed_keeps_the_claims_and_gives_the_same_history_again_which_a_file_k
     ]
 
 
+@pytest.mark.smoke
 def test_seeds_have_clusters_of_all_sizes():
     assert {len(ClaimsRun(seed).ids) for seed in range(6)} == set(NODES)
