@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 import redis.asyncio
 
-from tests.support.processes.debug_browser import DEADLINE_S, PICTURES_FOLDER, expect, show
+from tests.support.processes.debug_browser import DEADLINE_S, expect, show
 from tests.support.waiting import promised
 from zephyr.api.admin.history import MINUTE_STEPS, RECENT_STEPS, STEP_S
 from zephyr.chaos.values import incompressible
@@ -67,24 +67,8 @@ async def application(
         await task
 
 
-async def take_picture_of_keys(page: Any, node: Any) -> None:
-    async with redis.asyncio.from_url(f"redis://{node.redis}/1") as client:
-        for number in range(1, 4):
-            await client.hset(f"user:{number}", mapping={"name": "Ann", "city": "Lyon", "plan": "free"})
-            await client.set(f"session:{random.getrandbits(32):08x}", random.randbytes(300), ex=1800)
-            await client.set(f"page:/products/{number}", "<p>A product</p>" * 40 * number, ex=300)
-        await client.zadd("scores:weekly", {f"player-{number}": number for number in range(40)})
-    await page.get_by_label("Database to browse").select_option("1")
-    await page.get_by_role("button", name="Browse").click()
-    await page.locator(".listing").get_by_role("button", name="user:1").click()
-    await expect(page.locator(".beside table")).to_have_count(2)
-    await page.locator(".browser").screenshot(path=f"{PICTURES_FOLDER}/debug-keys.png")
-
-
 async def test_each_cause_of_trouble_is_named_within_ten_seconds(start_cluster, new_page, figure):
-    cluster = await start_cluster(
-        4, "--memory", "8MiB", *(("--cluster", "demo") if PICTURES_FOLDER else ()), redis=True
-    )
+    cluster = await start_cluster(4, "--memory", "8MiB", redis=True)
     n1, n2, n3, n4 = cluster.nodes
     page, seen = await show(new_page, n1)
     await expect(page.locator(".live-copies")).to_contain_text("3 live copies: 16\u202f384")
@@ -114,8 +98,6 @@ async def test_each_cause_of_trouble_is_named_within_ten_seconds(start_cluster, 
         await named("a death", "n4 died", r"7\d % of the slots have 2 copies", part="main")
         await expect(page.locator(".ring .shares tbody tr")).to_have_count(3)
         await expect(page.locator(".live-copies")).to_contain_text("3 live copies: 16\u202f384")
-    if PICTURES_FOLDER:
-        await take_picture_of_keys(page, n1)
 
     warned_s = MINUTE_STEPS * STEP_S  # The warning of thrashing outlasts the load by this time.
     await expect(page.locator(".banner.down")).to_be_visible(timeout=(warned_s + DEADLINE_S) * 1000)
