@@ -33,7 +33,7 @@ def names(*only):
 def test_the_page_shows_only_rows_that_exist_and_none_against_a_commit():
     shown = set(re.findall(r"\| `([\w.-]+)` \|$", PAGE, flags=re.MULTILINE))
     assert shown == set(names("page"))
-    assert 5 <= len(shown) <= 14
+    assert 9 <= len(shown) <= 14
     assert [row.name for row in selected(["page"]) if row.baseline == RELEASE] == []
 
 
