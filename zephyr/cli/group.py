@@ -41,7 +41,7 @@ Exit codes:
     2  no node was reachable
     3  no such key or member
     4  a timeout, or no quorum
-    5  a check has failed
+    5  doctor, members, views or token list has found a problem
    64  invalid usage or settings
    70  the node has stopped because of a bug
    74  the node could not hand off or save all its data

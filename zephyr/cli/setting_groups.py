@@ -31,8 +31,8 @@ in 500ms, 1h30m or 2 days. If you repeat a flag, the last one wins, so separate 
 unknown key in the settings file is an error, and an unknown ZEPHYR_ variable gets a warning.
 
 A node listens at --host, and advertises an address at which the other nodes connect to it. If it listens on all
-addresses, it advertises the one from which it reaches etcd or a seed. If that address disappears, the node exits, so
-that its supervisor restarts it with the new one.
+addresses, it advertises the one from which it reaches etcd or a seed. If that address disappears and the machine has
+another, the node exits, so that its supervisor restarts it with the new one.
 
 \b
 Addresses:
