@@ -115,7 +115,7 @@ class FailoverDeployment:
             preexec_fn=die_with_parent,
         )  # fmt: skip
         self.stack.push_async_callback(asyncio.gather, asyncio.create_task(self._read(process)))
-        self.stack.callback(process.kill)
+        self.stack.callback(lambda: process.returncode is None and process.kill())
         return process
 
     async def _read(self, process):
