@@ -26,7 +26,7 @@ from tests.support.simulation.forgetting import (
     write,
 )
 from tests.support.simulation.listed_keys import all_keys, through
-from tests.support.simulation.restarts import stop_and_save
+from tests.support.simulation.restarts import stop_all, stop_and_save
 from zephyr.api import keyspace
 from zephyr.protocol.model import Condition, Failure, InspectRequest, UpdateRequest
 from zephyr.protocol.peer import Operation
@@ -212,3 +212,37 @@ def test_a_file_that_has_passed_no_check_does_not_decide_alone(last):
         assert held(cluster, node_id, DELETED) == []
     assert found(cluster, DELETED) == []
     assert reported(cluster, DELETED) == DELETED
+
+
+def with_a_file_from_before_deletions():
+    """n2 and n3 are gone with the deletions, and n1 has loaded its file, but passes no check."""
+    cluster = unrepaired_cluster(**FOLDERS)
+    stop_and_save(cluster, "n1")
+    write(cluster, DELETED, is_deletion=True)
+    end = drop_calls(cluster, lambda _host, call: call.operation == Operation.PULL_RANGES)
+    cluster.crash("n2")
+    cluster.crash("n3")
+    cluster.start("n1")
+    cluster.until(lambda: cluster.node("n1").rebalancing.resumed)
+    return cluster, end
+
+
+def test_an_unrecorded_stop_after_a_restart_is_no_full_stop():
+    cluster, end = with_a_file_from_before_deletions()
+    stop_and_save(cluster, "n1")
+    end()
+    cluster.start_nodes("n1", "n2", "n3")
+    until_settled(cluster)
+    assert (found(cluster, DELETED), reported(cluster, DELETED)) == ([], DELETED)
+
+
+def test_a_full_stop_does_not_stand_in_for_the_check_of_a_file():
+    cluster, end = with_a_file_from_before_deletions()
+    cluster.start_nodes("n2", "n3")
+    nodes = [cluster.node(host) for host in cluster.hosts]
+    cluster.until(lambda: all(node.record and not node.record.absence for node in nodes))
+    stop_all(cluster)
+    end()
+    cluster.start_nodes("n1", "n2", "n3")
+    until_settled(cluster)
+    assert (found(cluster, DELETED), reported(cluster, DELETED)) == ([], DELETED)
