@@ -216,23 +216,26 @@ async def test_a_client_that_times_out_during_a_long_command_and_closes_revives_
 
 @pytest.mark.parametrize("proxy", ["open"], indirect=True)
 async def test_reads_and_long_timeouts_outlast_a_pause(proxy):
-    patient_put = "PUT /kv/patient-{}?timeout=60s"
-    connections = {}
+    async def begin_at_each_node(request: str, body_bytes: int = 0) -> list[Connection]:
+        connections = [await proxy.connect() for _ in range(NODES)]
+        for turn, connection in enumerate(connections):
+            connection.begin(request.format(turn), body_bytes)
+        return connections
 
-    async def at_each_node(request: str) -> asyncio.Future[list[int | None]]:
-        connections[request] = new = [await proxy.connect() for _ in range(NODES)]
-        tasks = [asyncio.create_task(item.ask(request.format(turn))) for turn, item in enumerate(new)]
-        await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-        return asyncio.gather(*tasks)
+    def statuses(connections: list[Connection]) -> asyncio.Future[list[int | None]]:
+        return asyncio.gather(*(connection.status() for connection in connections))
 
     victim = (await proxy.checkout.nodes())[0].id
+    # The heads tie the writes to their nodes before the first read, which could otherwise take the victim's turn.
+    patient_writers = await begin_at_each_node("PUT /kv/patient-{}?timeout=60s", 1)
+    hasty_writers = await begin_at_each_node("PUT /kv/hasty-{}?timeout=3s", 1)
     await run("docker", "pause", victim)
     try:
-        # The proxy uses the victim for only a second more, so these must not wait for each other.
-        patient, hasty = await asyncio.gather(at_each_node(patient_put), at_each_node("PUT /kv/hasty-{}?timeout=3s"))
-        reads = []
+        for connection in patient_writers + hasty_writers:
+            connection.writer.write(b"x")
+        patient, hasty, reads = statuses(patient_writers), statuses(hasty_writers), []
         for _ in range(4 * BEYOND_THE_WATCHDOG_S):  # Also the last one that the victim gets must be retried.
-            reads.append(await at_each_node("GET /kv/missing"))
+            reads.append(statuses(await begin_at_each_node("GET /kv/missing")))
             await asyncio.sleep(0.25)
         assert await asyncio.gather(*reads) == [[404] * NODES] * len(reads)
         assert [status for status in await hasty if status != 201] in ([502], [None])  # HAProxy 2.6, and 3.2
@@ -240,7 +243,7 @@ async def test_reads_and_long_timeouts_outlast_a_pause(proxy):
     finally:
         await run("docker", "unpause", victim)
     await patient
-    assert victim in {item.node for item in connections[patient_put]}  # Out of the ring, it may answer 503.
+    assert victim in {item.node for item in patient_writers}  # Out of the ring, it may answer 503.
 
 
 @open_and_locked

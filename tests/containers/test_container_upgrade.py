@@ -8,6 +8,7 @@ import pytest
 from tests.support.deploy.compose_checkout import COMPOSE, Checkout
 from tools import releases
 from zephyr import __version__
+from zephyr.chaos.drivers import DriverError
 from zephyr.protocol.model import CLUSTER_VERSION_MAX, CLUSTER_VERSION_MIN
 
 BUILD_MAX_S = 1800
@@ -23,6 +24,7 @@ RUN cd /opt/zephyr/lib/python3*/site-packages && rm -r zephyr && cp -r /source/z
     && python -m compileall -q zephyr
 USER 65532:65532
 """
+IN_TURNS = 2
 VALUES = {f"key-{number}": f"value-{number}" for number in range(500)}
 
 
@@ -79,7 +81,7 @@ async def write_all(checkout: Checkout) -> None:
         pytest.param(2, CLUSTER_VERSION_MIN - 1, 64, id="unfinished"),
         pytest.param(1, CLUSTER_VERSION_MIN - 1, 64, id="unfinished with Compose 1"),
         # Compose 1 starts a new container as soon as its old one has stopped, so here new nodes meet running old ones.
-        pytest.param(1, CLUSTER_VERSION_MIN - 1, 2, id="unfinished in turns"),
+        pytest.param(1, CLUSTER_VERSION_MIN - 1, IN_TURNS, id="unfinished in turns"),
     ],
 )
 @pytest.mark.usefixtures("replaceable_containers")
@@ -94,7 +96,12 @@ async def test_no_saved_key_is_lost_whether_or_not_the_last_upgrade_was_finished
 
     checkout.update()
     checkout.add_source()
-    await checkout.shell(f"COMPOSE_PARALLEL_LIMIT={at_once} {KEEPING} up -d --build")
+    try:
+        await checkout.shell(f"COMPOSE_PARALLEL_LIMIT={at_once} {KEEPING} up -d --build")
+    except DriverError as error:
+        # A node that has met an old one exits, and Docker calls it unhealthy until it has restarted it.
+        if at_once != IN_TURNS or "is unhealthy" not in str(error):
+            raise
     assert await settled_versions(checkout) == (CLUSTER_VERSION_MIN, {__version__})
     assert await read_all(checkout) == VALUES
     assert await checkout.containers_of("etcd") == etcd
