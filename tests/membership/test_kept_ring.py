@@ -88,3 +88,11 @@ def test_the_kept_record_does_not_replace_a_ring_that_has_gone_on_without_its_me
     kept, _ = started()
     assert kept.record.version > theirs.version
     assert kept.newest(theirs) is theirs
+
+
+@pytest.mark.parametrize("etcd", [(), ("etcd:2379",)])
+def test_the_record_of_a_state_file_replaces_an_earlier_one_until_the_node_has_a_ring(etcd):
+    kept, _ = started(b"", saved=SHRUNK, etcd=etcd)
+    assert kept.newest(FIRST).text == SHRUNK.text
+    kept.on_adopted(FIRST)
+    assert kept.newest(FIRST) is FIRST

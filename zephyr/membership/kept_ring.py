@@ -10,6 +10,9 @@ peer has sent one, and then waits for the absent members as it would with etcd (
     may follow from the record that a peer sends           used instead: that peer was paused, or stopped earlier
     does not follow from it                                ignored: the members that run have gone on without this node
 
+The record in a state file outranks a peer's in the same way, also with etcd. While etcd is down, that peer may not know
+that it was removed, and the two would otherwise make a majority of its outdated ring.
+
 The file has `MAGIC`, a CRC-32 of the rest, the cluster's name, a line feed, and the text of the record.
 """
 
@@ -36,7 +39,7 @@ class KeptRing:
         self._version_max = version_max
         self._has_file = False
         self._saved: RingRecord | None = None
-        """The record in the state file."""
+        """The record in the state file, until this process has one."""
 
     def on_state_file(self, departure: Departure) -> None:
         """Take note of the state file. Even one that is too old to be used shows whether the kept record is current."""
@@ -68,12 +71,13 @@ class KeptRing:
 
     def newest(self, received: RingRecord) -> RingRecord:
         """Return the record to learn in place of the first one that a peer sends."""
-        kept = self.record
-        return kept if kept is not None and _may_follow(kept, received, self._settings.id) else received
+        own = (kept for kept in (self.record, self._saved) if kept is not None)
+        return next((kept for kept in own if _may_follow(kept, received, self._settings.id)), received)
 
     def on_adopted(self, record: RingRecord) -> list[Effect]:
         """Keep a record that this node now uses. With etcd, a file of an earlier process only becomes outdated."""
-        had_file, self._has_file, self.record = self._has_file, False, None
+        had_file, self._has_file = self._has_file, False
+        self.record = self._saved = None
         if self._settings.etcd:
             return [KeepRing(b"")] if had_file else []
         return [KeepRing(pack(record, self._settings.cluster))] if self._settings.state_dir else []

@@ -246,3 +246,20 @@ def test_a_full_stop_does_not_stand_in_for_the_check_of_a_file():
     cluster.start_nodes("n1", "n2", "n3")
     until_settled(cluster)
     assert (found(cluster, DELETED), reported(cluster, DELETED)) == ([], DELETED)
+
+
+@pytest.mark.parametrize("stopping", [["n2"], ["n2", "n3", "n4"]], ids=["a single stop", "a full stop"])
+def test_a_state_file_tells_a_removed_owner_of_its_removal_while_etcd_is_down(stopping):
+    cluster = unrepaired_cluster(4, **FOLDERS)
+    cluster.split("n1")
+    cluster.cut_etcd("n1")
+    until_removed(cluster, "n1")
+    stop_and_save(cluster, *stopping)
+    for node_id in sorted(cluster.nodes.keys() - {"n1"}):
+        cluster.crash(node_id)
+    cluster.switch_etcd(is_up=False)
+    cluster.heal()
+    cluster.start("n2")
+    cluster.until(lambda: cluster.node("n2").record)
+    assert cluster.node("n2").record.ids == ("n2", "n3", "n4")
+    cluster.until(lambda: cluster.node("n1").record.ids == ("n2", "n3", "n4"))
