@@ -353,6 +353,7 @@ def test_the_checks_of_random_runs_catch_a_wrong_verdict(victims, verdict, wrong
 
     KillEpisode(victims).run()
     monkeypatch.setattr(audit, "judge", mutant)
+    monkeypatch.setattr(audit.LossAudit, "note_emptied", lambda *_, **__: None)  # It would correct a verdict too.
     with pytest.raises(AssertionError, match=r"lost other slots|hurt others"):
         KillEpisode(victims).run()
 

@@ -12,7 +12,7 @@ from zephyr.protocol.model import (
     UpdateRequest,
     WriteRequest,
 )
-from zephyr.replication import reads
+from zephyr.replication import agreement
 from zephyr.replication.miss_causes import agreed_removal
 from zephyr.replication.repair.hints import HintedHandoff
 from zephyr.ring.slots import key_slot
@@ -187,7 +187,7 @@ def test_an_owner_that_has_missed_a_forgotten_write_is_not_believed(monkeypatch)
     monkeypatch.setattr(HintedHandoff, "keep", lambda *_: False)
     client = KeyClient(memory=128 << 10)
     assert [cause_after_a_forgotten_write(client, cause) for cause in ENDS] == ["unknown"] * len(ENDS)
-    monkeypatch.setattr(reads, "agreed_removal", lambda copies, newest, _need: agreed_removal(copies, newest, 1))
+    monkeypatch.setattr(agreement, "agreed_removal", lambda copies, newest, _need: agreed_removal(copies, newest, 1))
     assert [cause_after_a_forgotten_write(client, cause) for cause in ENDS] == [*ENDS]
 
 
