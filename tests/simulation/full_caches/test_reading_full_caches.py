@@ -75,6 +75,8 @@ def test_keys_in_steady_use_survive_a_crawler_and_a_second_kill(begins):
         crawl(client, steady)
     crawl(client, keys[::-1])
     for _ in range(5):
+        for item in client.cluster.nodes.values():
+            item.node.store.uses.count_written(item.node.store.bytes_max)  # A key is reported once in each period.
         client.read(steady)
     assert min(client.copies(steady)) >= (3 if begins == "before" else 2)
     client.kill("n4")
@@ -111,6 +113,5 @@ def test_an_owner_without_room_for_a_copy_still_refuses_older_versions():
     key = held(client, keys, (1, 2))[0]
     slot, record = key_slot(key), cluster.ask("n1", ReadRequest(key, quorum="all"), wait_s=3).record
     older = (int.from_bytes(record[:8]) - 2).to_bytes(8) + record[8:]
-    assert all(
-        cluster.node(owner).store.is_outdated(slot, key, older) for owner in cluster.node("n1").ring.owners(slot)
-    )
+    for owner in cluster.node("n1").ring.owners(slot):
+        assert not cluster.node(owner).store.apply(slot, key, older, cluster.instant().unix_ms).applied

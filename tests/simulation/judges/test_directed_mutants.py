@@ -192,7 +192,7 @@ def test_a_check_is_green_with_the_safeguard_and_red_without(name, monkeypatch):
 @pytest.mark.nightly
 @pytest.mark.parametrize(("stalled", "recorded"), [({}, "leave"), ({"n4": True}, "kill")])
 def test_the_history_counts_a_node_as_lost_only_if_it_exits_before_its_hand_off_ends(stalled, recorded):
-    plan = Plan()
+    plan = Plan(drain_timeout=STOP_S)
     plan.simulation.start("n4")
     plan.simulation.wait(5)
     plan.simulation.tcp_stalled = stalled

@@ -13,6 +13,7 @@ from tests.support.simulation.cluster import gossip_seeds
 from tests.support.simulation.restarts import saving_cluster, write
 from zephyr.membership.reconciler import Reconciler
 from zephyr.protocol.model import ReadRequest, WriteRequest
+from zephyr.ring.slots import key_slot
 
 KEYS = [b"key-%d" % number for number in range(40)]
 PROBES = [b"probe-%d" % number for number in range(8)]
@@ -65,8 +66,15 @@ def restart_in_turn(cluster, hosts):
         cluster.until(lambda host=host: not cluster.node(host).readiness(), 120)
 
 
+def without_any_owner(cluster):
+    """Return the keys of which each owner was removed. Chance decides whether healing was faster (guarantee 1)."""
+    node = cluster.node("n1")
+    removed = {place.id for place in node.record.places if place.since > 1}
+    return {key for key in KEYS if removed.issuperset(node.ring.owners(key_slot(key)))}
+
+
 def play(case):
-    """Return the keys that are kept, and the seconds from the last waking until writes succeed."""
+    """Return the keys that are kept, those that may miss, and the seconds from the last waking until writes succeed."""
     sources = {} if case.has_etcd else {"etcd": (), "join": gossip_seeds(case.count)}
     cluster = saving_cluster(case.count, seed=case.seed, replicas=case.replicas, drain_timeout=30.0, **sources)
     for key in KEYS:
@@ -85,7 +93,8 @@ def play(case):
     for host in [host for host in cluster.hosts if cluster.nodes[host].stopped]:  # A full stop has named it.
         cluster.restart(host)
     cluster.until(lambda: has_settled(cluster), 120)
-    return {key for key in KEYS if cluster.ask("n1", ReadRequest(key, quorum="all")).record}, outage_s
+    kept = {key for key in KEYS if cluster.ask("n1", ReadRequest(key, quorum="all")).record}
+    return kept, without_any_owner(cluster) if case.replicas > 1 else set(), outage_s
 
 
 RINGS = [(1, 3), (2, 1), (2, 3), (3, 1), (3, 2), (3, 3), (5, 2), (5, 3)]
@@ -99,10 +108,10 @@ CASES = [
 @pytest.mark.nightly(but=["one-3x3-etcd-1", "all-3x3-gossip-1", "random-3x3-etcd-1", "random-2x1-etcd-1"])
 @pytest.mark.parametrize("case", CASES, ids=str)
 def test_ordinary_pauses_cost_no_key_and_no_time(case, monkeypatch):
-    kept, outage_s = play(case)
+    kept, may_miss, outage_s = play(case)
     if len(kept) == len(KEYS) and outage_s <= SLACK_S:
         return
     monkeypatch.setattr(Reconciler, "on_pause", lambda *_: None)
-    kept_before, outage_before_s = play(case)
-    assert kept >= kept_before
+    kept_before, _, outage_before_s = play(case)
+    assert kept >= kept_before - may_miss
     assert outage_s <= outage_before_s + SLACK_S
