@@ -55,3 +55,27 @@ def test_the_voters_meet_every_write_quorum_or_are_all_that_are_in_sync(
     }
     voters = voters_of(replace(SETTINGS, write_quorum=write_quorum), states, owners, set(lost))
     assert ("".join(voters.ids), voters.need, voters.are_too_few) == expected
+
+
+@pytest.mark.parametrize(
+    ("since_ms", "forgotten_ms", "write_quorum", "refuted_ms"),
+    [
+        pytest.param((30, 10, 20), 21, "quorum", 20, id="a quorum was back first"),
+        pytest.param((30, 10, 20), 10, "quorum", None, id="it remembers its writes"),
+        pytest.param((30, 10, 30), 40, "quorum", None, id="one owner is no quorum"),
+        pytest.param((30, 10, 30), 40, "1", 10, id="unless it writes alone"),
+        pytest.param((None, 10, 20), 40, "quorum", None, id="the owner in sync has passed a check"),
+    ],
+)
+def test_a_file_confirms_nothing_older_than_the_writes_that_a_quorum_has_taken_and_forgotten_without_it(
+    since_ms, forgotten_ms, write_quorum, refuted_ms
+):
+    def version(unix_ms):
+        return b"" if unix_ms is None else version_after(unix_ms)
+
+    states = {
+        node_id: SlotState(SYNC_STATES[letter], 3, version(forgotten_ms), VERSION_ZERO, VERSION_ZERO, version(unix_ms))
+        for node_id, letter, unix_ms in zip("abc", "SUU", since_ms, strict=True)
+    }
+    voters = voters_of(replace(SETTINGS, write_quorum=write_quorum), states, "abc", ())
+    assert (voters.ids, voters.refuted) == (("a",), version(refuted_ms))

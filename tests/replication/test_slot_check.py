@@ -3,6 +3,7 @@
 import pytest
 from msgspec import ValidationError
 
+from tests.support.replication.audits import full_stop
 from tests.support.replication.one_slot import IDS, KEY, OTHER_KEY, SLOT, OneSlot
 from tests.support.replication.replicas import empty_store
 from zephyr.membership.warm_restart import StateFileValidity
@@ -194,6 +195,7 @@ def test_a_resumed_copy_does_not_decide_alone(first):
 
 def test_a_copy_from_a_recorded_full_stop_does():
     cluster = with_value()
+    cluster.record = full_stop(cluster.record)
     file = cluster.save("n0")
     for node_id in "n1", "n2":
         cluster.restart(node_id)

@@ -9,6 +9,7 @@ from typing import Annotated, Final
 
 from msgspec import DecodeError, Meta, Struct, ValidationError
 from msgspec.msgpack import Decoder, encode
+from msgspec.structs import astuple
 
 from zephyr.config import MEMBERS_MAX, SLOTS
 
@@ -19,7 +20,7 @@ RESUMED: Final = 1
 IN_SYNC: Final = 2
 """The copy has passed a check, or is from the current state file of a recorded full stop."""
 
-STATE_BYTES_MAX: Final = 72
+STATE_BYTES_MAX: Final = 90
 """Limit of the packed size of a slot that shares its state with no other."""
 
 _Version = Annotated[bytes, Meta(min_length=16, max_length=16)]
@@ -34,6 +35,8 @@ class SlotState(Struct, frozen=True, array_like=True, gc=False, cache_hash=True)
     forgotten: _Version
     verified: _Version
     closed: _Version
+    since: Annotated[bytes, Meta(max_length=16)] = b""
+    """When the owner's process began to take writes, if the copy has passed no check yet. Otherwise it is left out."""
 
 
 _Slots = Annotated[list[Annotated[int, Meta(ge=0, lt=SLOTS)]], Meta(max_length=SLOTS)]
@@ -42,7 +45,7 @@ _DECODER: Final = Decoder(Annotated[list[tuple[SlotState, _Slots]], Meta(max_len
 
 def pack_states(states: Iterable[tuple[SlotState, list[int]]]) -> bytes:
     """Return the bytes of some states, each with its slots; no bytes for none."""
-    rows = list(states)
+    rows = [(state if state.since else astuple(state)[:-1], slots) for state, slots in states]
     return encode(rows) if rows else b""
 
 

@@ -9,6 +9,10 @@ Ceph decides in the same way whether a replica is behind the tail of its trimmed
 An owner is *lost* if it was removed, or has restarted without a current state file. It counts in N until its slots have
 healed, but confirms nothing. If that leaves too few owners, those that are in sync decide alone, because a miss of all
 their keys would cost far more than the few writes that only the lost owners had. Such slots are reported.
+
+The file of a full stop counts as in sync, because no write was acknowledged without it. That is no longer true if a
+write quorum has come back before it. Once those owners have forgotten one of their writes, it may have replaced any
+older value, and so the file confirms none.
 """
 
 from collections.abc import Container, Iterable
@@ -54,6 +58,8 @@ class Voters(NamedTuple):
     """How many of them must confirm a value."""
     are_too_few: bool
     """Whether they do not meet every write quorum."""
+    refuted: Version = b""
+    """The version below which they confirm no value."""
 
 
 def voters_of(
@@ -72,8 +78,17 @@ def voters_of(
         if state is not None and state.sync_state != UNTRUSTED and owner not in lost:
             trusted.append(owner)
             width = max(width, state.replica_count)
-    need = settings.confirmations(max(width, owner_count, 1))
+    width = max(width, owner_count, 1)
+    need = settings.confirmations(width)
     if len(trusted) >= need:
         return Voters(tuple(trusted), need, are_too_few=False)
     in_sync = tuple([owner for owner, state in states.items() if state.sync_state == IN_SYNC])
-    return Voters(in_sync, max(1, len(in_sync)), are_too_few=True)
+    return Voters(in_sync, max(1, len(in_sync)), are_too_few=True, refuted=_refuted(states, in_sync, width - need + 1))
+
+
+def _refuted(states: dict[NodeId, SlotState], in_sync: tuple[NodeId, ...], write_quorum: int) -> Version:
+    """Return when a write quorum began to take writes without the owners in sync, if it has forgotten any of them."""
+    back = min([states[owner].since for owner in in_sync], default=b"")
+    earlier = [state for state in states.values() if b"" < state.since < back]
+    has_forgotten = len(earlier) >= write_quorum and any(state.forgotten > state.since for state in earlier)
+    return max([state.since for state in earlier]) if has_forgotten else b""

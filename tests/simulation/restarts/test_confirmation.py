@@ -11,6 +11,7 @@ from tests.support.simulation.forgetting import (
     DELETED,
     FOLDERS,
     KEPT,
+    SOLE,
     delete_and_forget,
     drop_calls,
     forgetful_cluster,
@@ -263,3 +264,35 @@ def test_a_state_file_tells_a_removed_owner_of_its_removal_while_etcd_is_down(st
     cluster.until(lambda: cluster.node("n2").record)
     assert cluster.node("n2").record.ids == ("n2", "n3", "n4")
     cluster.until(lambda: cluster.node("n1").record.ids == ("n2", "n3", "n4"))
+
+
+@pytest.mark.parametrize("has_forgotten", [True, False])
+def test_the_last_file_of_a_full_stop_decides_alone_unless_the_others_have_forgotten_later_writes(has_forgotten):
+    cluster = unrepaired_cluster(**FOLDERS)
+    stop_all(cluster)
+    del cluster.files["n2"], cluster.files["n3"]
+    cluster.start_nodes("n2", "n3")
+    cluster.wait(1)
+    if has_forgotten:
+        delete_and_forget(cluster)
+    else:
+        write(cluster, DELETED, is_deletion=True)
+    cluster.start("n1")
+    until_settled(cluster)
+    assert [held(cluster, node_id, DELETED) for node_id in cluster.hosts] == [[], [], []]
+    assert found(cluster, [*KEPT, SOLE]) == KEPT + [SOLE] * (not has_forgotten)
+    assert reported(cluster, [SOLE]) == [SOLE]
+
+
+def test_the_last_file_of_a_full_stop_keeps_its_values_if_it_was_back_for_all_writes():
+    cluster = unrepaired_cluster(**FOLDERS)
+    stop_all(cluster)
+    del cluster.files["n2"], cluster.files["n3"]
+    cluster.start("n2")
+    cluster.wait(1)
+    cluster.start("n1")
+    cluster.wait(1)
+    delete_and_forget(cluster)
+    cluster.start("n3")
+    until_settled(cluster)
+    assert found(cluster, [*DELETED, *KEPT, SOLE]) == [*KEPT, SOLE]

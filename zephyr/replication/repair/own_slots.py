@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from zephyr.protocol.model import Version
-from zephyr.protocol.slot_states import IN_SYNC, SlotState, pack_states
+from zephyr.protocol.slot_states import IN_SYNC, RESUMED, SlotState, pack_states
 from zephyr.store.store import Store
 
 LATE_WRITES_MAX: Final = 8192
@@ -31,6 +31,10 @@ class OwnSlots:
         """When this node last began to fetch slots, while any of their checks is open. Otherwise empty."""
         self.late_writes: set[Version] = set()
         """The older versions that coordinators have written here since then. An emptied slot keeps them."""
+        self.since: Version = b""
+        """When this process began to take writes."""
+        self.is_back_from_full_stop = False
+        """Whether its state file is of a recorded full stop, so that the resumed slots count as in sync."""
         self._sync_state = sync_state
         self._watermarks = store.watermarks
 
@@ -43,7 +47,12 @@ class OwnSlots:
         """Return the state of a slot."""
         watermarks = self._watermarks
         forgotten, verified = watermarks.forgotten(slot), watermarks.verified[slot]
-        return SlotState(self._sync_state(slot), self.replica_count(slot), forgotten, verified, watermarks.closed)
+        return self._state_of(self._sync_state(slot), self.replica_count(slot), forgotten, verified)
+
+    def _state_of(self, sync_state: int, replica_count: int, forgotten: Version, verified: Version) -> SlotState:
+        since = b"" if sync_state == IN_SYNC else self.since
+        sync_state = IN_SYNC if sync_state == RESUMED and self.is_back_from_full_stop else sync_state
+        return SlotState(sync_state, replica_count, forgotten, verified, self._watermarks.closed, since)
 
     def pack(self, slots: Iterable[int]) -> bytes:
         """Return the states of some slots for a peer or a state file. At cluster version 10, nobody reads them."""
@@ -57,4 +66,4 @@ class OwnSlots:
                 watermarks.verified[slot],
             )
             alike.setdefault(fields, []).append(slot)
-        return pack_states([(SlotState(*fields, watermarks.closed), found) for fields, found in alike.items()])
+        return pack_states([(self._state_of(*fields), found) for fields, found in alike.items()])

@@ -26,6 +26,8 @@ from collections.abc import Callable, Collection, Container, Iterable
 from math import inf
 from typing import Final, TypeAlias
 
+from msgspec.structs import replace
+
 from zephyr.protocol.model import Instant, NodeId, Version
 from zephyr.protocol.slot_states import IN_SYNC, SlotState
 from zephyr.replication.confirmation import Voters, voters_of
@@ -70,10 +72,10 @@ class _Sent:
 
 
 _Evidence: TypeAlias = tuple[
-    Owners, tuple[SlotState | None, ...], tuple[Version | None, ...], SlotState | None, Version, Version
+    Owners, tuple[SlotState | None, ...], tuple[Version | None, ...], SlotState | None, Version, Version, bool
 ]
-"""The owners, the state and the `known` of each source, this node's own vote, when it began, and what it
-has forgotten if any value has entered past the gate."""
+"""The owners, the state and the `known` of each source, this node's own vote, when it began, what it has
+forgotten, and whether any value has entered past the gate."""
 
 
 class SlotChecks:
@@ -131,6 +133,7 @@ class SlotChecks:
         """Note that a scan for new slots begins. The slots that are being judged may have other voters now."""
         if self._watermarks.is_in_force:
             self._own_slots.began = began = version_after(self._transfers.clock.latest_unix_ms(now.unix_ms) - 1)
+            self._own_slots.since = self._own_slots.since or began
             self._watermarks.watch_admissions(began)
         self._values.cancel(self._checked)
         self._due, self._postponed, self._checked = set(), set(), {}
@@ -184,7 +187,7 @@ class SlotChecks:
         for slot in states.keys() & self.open:
             state, first = states[slot], sent.begun.pop(slot, None)
             if first is not None and first.closed < state.closed:
-                state = SlotState(state.sync_state, state.replica_count, state.forgotten, state.verified, first.closed)
+                state = replace(state, closed=first.closed)
             sent.complete[slot] = state
             if sent.lowest_sync_state.get(slot, IN_SYNC) < state.sync_state:
                 del sent.lowest_sync_state[slot]
@@ -233,9 +236,10 @@ class SlotChecks:
         for slot in slots:
             own = None if slot in self._untrusted else self._own_slots.state(slot)
             states, known = tuple([it.get(slot) for it in completes]), tuple([it.get(slot) for it in knowns])
-            unverified = watermarks.forgotten(slot) if slot in self._past_gate else b""
-            alike.setdefault((holders.owners(slot), states, known, own, self._began[slot], unverified), []).append(slot)
-        for (owners, states, known, own, _, _), group in alike.items():
+            began, forgotten, is_past_gate = self._began[slot], watermarks.forgotten(slot), slot in self._past_gate
+            evidence = (holders.owners(slot), states, known, own, began, forgotten, is_past_gate)
+            alike.setdefault(evidence, []).append(slot)
+        for (owners, states, known, own, _, _, _), group in alike.items():
             by_owner = {senders[at]: state for at, state in enumerate(states) if state is not None}
             if own is not None:
                 by_owner[self._id] = own
@@ -252,7 +256,8 @@ class SlotChecks:
     ) -> None:
         """Judge slots with the same evidence. `known` has each sender of values, and how far those are current."""
         audit, watermarks = self._audit, self._watermarks
-        voters = voters_of(self._transfers.settings, states, owners, audit.lost)
+        all_states = states if self._id in states else {**states, self._id: self._own_slots.state(slots[0])}
+        voters = voters_of(self._transfers.settings, all_states, owners, audit.lost)
         silent = [owner for owner in owners if owner not in states and owner not in audit.lost]
         if voters.are_too_few and silent and self._id in states:
             # A silent owner is not lost. It is still a source of the slots from a state file.
@@ -295,12 +300,13 @@ class SlotChecks:
         forgotten = sorted([states[voter].forgotten for voter in voters.ids])
         below = forgotten[voters.need - 1] if forgotten else self._began[slots[0]]
         self._transfers.closing.note_forgotten(below if forgotten else VERSION_ZERO)
+        below = max(below, voters.refuted)
         confirming = [voter for voter in voters.ids if self._confirms_all(voter, states[voter], known)]
         for slot in slots if below > VERSION_ZERO else []:
             watermarks.forget(slot, below)
         if slots[0] in self._past_gate:
             return watermarks.forgotten(slots[0]), False
-        return below, len(confirming) >= voters.need or not known
+        return below, (len(confirming) >= voters.need and not voters.refuted) or not known
 
     def _confirms_all(self, owner: NodeId, state: SlotState, known: dict[NodeId, Version]) -> bool:
         """An owner holds the values that it has sent. The others must be current up to what it has forgotten."""

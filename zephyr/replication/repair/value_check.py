@@ -165,7 +165,7 @@ class ValueCheck:
                 tally.add_other(state.forgotten)
             elif owner in voters.ids:
                 tally.add_holder()
-        return tally.reaches(voters.need)
+        return value.version >= voters.refuted and tally.reaches(voters.need)
 
     def _statement_of(self, owner: NodeId, value: UnverifiedValue) -> int:
         if owner != self._id:

@@ -78,6 +78,8 @@ class Copies:
         self._causes: dict[NodeId, Cause] = {}
         """Why the copy of a node has gone, or does not count."""
         self._is_seen = self._has_new_loss = False
+        self._is_outlived = False
+        """Whether an owner has taken part in a mass deletion while only the files of a minority had the write."""
 
     @property
     def holders(self) -> set[NodeId]:
@@ -97,6 +99,11 @@ class Copies:
     @property
     def _is_with_minority(self) -> bool:
         return "minority left" in facts_of_copies(len(self.holders.intersection(self._owners)), len(self._owners))
+
+    @property
+    def _is_only_in_few_files(self) -> bool:
+        left = self.holders.intersection(self._owners)
+        return bool(left) and left <= self._saved and self._is_with_minority
 
     # --- what happens to nodes --------------------------------------------------------------------------
 
@@ -125,6 +132,8 @@ class Copies:
         for node_id, node in members.items() if self.value is not None else ():
             if node_id not in self._holders and node.rebalancing.owns(self.slot) and not self._is_stored(node):
                 self._forgetful.add(node_id)
+            if node_id not in self._saved and node.rebalancing.owns(self.slot):
+                self._is_outlived |= self._is_only_in_few_files
 
     def lose(self, node_id: NodeId, cause: Cause) -> None:
         """Take note of a node whose copy no longer counts. The first cause stays, and only a file can get more."""
@@ -161,7 +170,7 @@ class Copies:
             elif node_id in in_sync and node_id in owners and self._is_stored(nodes[node_id]):
                 self._causes.pop(node_id, None)
         left = self.holders.intersection(owners)
-        if left and self._is_unconfirmed(sync_states):
+        if self._is_outlived or (left and self._is_unconfirmed(sync_states)):
             self.facts |= {"deletions forgotten", "too few can confirm"}
         if left.issubset(self._saved):
             self._note_lapse(left, sync_states)
@@ -179,6 +188,7 @@ class Copies:
             self._holders = set(self._owners) if self.value is None else self.holders.difference(self._saved)
             for known in (self._causes, self._saved, self.facts, self.lapses, self.older, self.out_of_ring):
                 known.clear()
+            self._is_outlived = False
 
     # --- stores -----------------------------------------------------------------------------------------
 
