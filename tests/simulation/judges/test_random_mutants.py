@@ -30,7 +30,7 @@ MUTANTS = {
     "tracking": ((TrackingTable, "report", lambda *_, **__: 0), r"told of changes \d+x"),
     "messages": ((Inbox, "receive", acknowledges_without_delivering), r"no silent loss \d+x"),
     "restarts": ((SavedPages, "take_next", loses_the_page), r"none-lost \d+x"),
-    "groups": ((group_reads, "has_expired_keys", lambda *_: False), r"(values|leases end) \d+x"),
+    "groups": ((group_reads, "record_has_expired_keys", lambda *_: False), r"(values|leases end) \d+x"),
     "losses": ((audit, "judge", lambda *_, **__: "lost"), "a false report|outlives|lost other slots"),
     "late": ((LateCluster, "deadline_s", lambda *_: inf), "was undone"),
     "transfers": ((Transfer, "_remember_listed", lambda *_: None), "overwritten value"),

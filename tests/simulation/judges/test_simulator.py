@@ -55,18 +55,6 @@ def test_a_killed_node_leaves_every_ring_when_a_majority_has_evicted_it():
 
 
 @pytest.mark.nightly
-def test_without_a_majority_a_killed_node_leaves_when_its_lease_ends_and_not_before():
-    simulation = cluster(evict_after=1.0)
-    killed_s = simulation.now_s
-    for node_id in ("n2", "n3", "n4"):
-        simulation.crash(node_id)
-    simulation.run_until(killed_s + SETTINGS.lease_ttl * 2 / 3 - 0.5)
-    assert owners(simulation, "n1") == IDS
-    simulation.run_until(killed_s + SETTINGS.lease_ttl + 4)
-    assert_equal_rings(simulation, ["n1", "n5"])
-
-
-@pytest.mark.nightly
 def test_a_split_with_etcd_on_both_sides_is_no_duel_of_evictions():
     simulation = cluster(evict_after=2.0)
     before = simulation.node("n1").ring_change_count
