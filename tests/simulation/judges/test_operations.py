@@ -227,7 +227,7 @@ def test_a_member_that_has_slept_through_a_takeover_makes_no_rival_record(moment
 
 @pytest.mark.nightly
 def test_a_new_node_takes_no_ring_over_from_a_drained_owner_whose_successor_is_suspected():
-    steps = "drain:n1 drain:n2@switch stop@copy+ start-all pause:n3@checking add@checking"
+    steps = "drain:n1 drain:n2@switch stop@copy+ start-all pause:n3@checking add@copy"
     assert played(f"3-no-etcd {steps}").failure == ""
 
 

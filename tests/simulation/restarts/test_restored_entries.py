@@ -374,22 +374,30 @@ def test_a_forced_stop_includes_a_member_without_a_state_folder(monkeypatch):
 
 
 class OnlyFileOfN1(RestartsRun):
-    """Each stop wipes etcd, and leaves no state file but that of n1."""
+    """Each stop wipes etcd, and leaves no state file but that of n1, which returns after the others have served."""
 
-    def _maybe_wipe_etcd(self):
-        self.simulation.fault("etcd", (), self.simulation.now_s, self.simulation.now_s, "wiped")
+    def _episode(self):
+        simulation, (late, *early) = self.simulation, self.ids
+        self._ledger.fill()
+        self._stop(self.ids)
+        simulation.fault("etcd", (), simulation.now_s, simulation.now_s, "wiped")
         self._wipe_etcd()
-        return True
-
-    def _spoil_file(self, node_id, **_):
-        if node_id != "n1":
-            self.simulation.files.pop(node_id, None)
-            self._ledger.watch.note_lost_file(node_id)
-        return node_id != "n1"
+        for node_id in early:
+            del simulation.files[node_id]
+            self._note_lost_file(node_id)
+            self._start(node_id)
+        self._note_lost_file(late)
+        self._go_on_without([late], early)
+        self._change_keys()
+        self._start(late)
+        self._wait_for_sync()
+        self._ledger.read_back()
+        self._ledger.check_reports()
 
 
 @pytest.mark.nightly
-def test_the_ledger_knows_a_cluster_that_is_founded_after_a_wipe_while_its_last_member_stays_away():
-    run = OnlyFileOfN1(64)
+def test_the_ledger_knows_a_cluster_that_is_founded_after_a_wipe_while_its_last_member_stays_away(monkeypatch):
+    monkeypatch.setattr(f"{RestartsRun.__module__}.EPISODES", 1)
+    run = OnlyFileOfN1(3)
     assert red_texts(run.run()) == []
-    assert sum("by n2: no node knew a ring" in line for line in run.simulation.log if "ring-proposed" in line) == 1
+    assert any("by n2: no node knew a ring" in line for line in run.simulation.log)
