@@ -68,3 +68,13 @@ def test_a_cluster_at_version_10_asks_for_the_record():
     cluster["n0"].coordinator.routes.read_order = lambda *_: ("n1", "n2", "n0")
     assert read(cluster, LENGTH)[0] == [5000]
     assert Operation.READ_REPLIES not in [operation for _, operation, _ in cluster.calls]
+
+
+def test_a_stub_that_a_search_finds_at_the_coordinator_is_no_copy_either(cluster):
+    record = write_list(cluster, ITEMS, *IDS)
+    cluster.wait(10)
+    for node_id in "n1", "n2":
+        cluster[node_id].store.lose(SLOT, KEY)
+    cluster["n0"].replica.is_in_sync = lambda _slot: False
+    assert read(cluster, LENGTH, FIRST)[0] == [5000, ITEMS[0]]
+    assert {cluster[node_id].store.stored(SLOT, KEY) for node_id in IDS} <= {record, None}
