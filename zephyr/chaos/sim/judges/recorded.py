@@ -149,7 +149,8 @@ class RecordedSimulation(Simulation):
         faults = [item for item in self.history.faults if item.fault not in PLANNED and item.at_s <= self.now_s]
         if any(item.until_s >= since_s - AFTERMATH_S for item in faults):
             return True
-        if any(fault not in PLANNED for fault, _ in self._down.values()):
+        # A cut from etcd, like a kill, is recorded only when it has ended.
+        if self.cut_from_etcd or any(fault not in PLANNED for fault, _ in self._down.values()):
             return True
         others = [item for name, item in self.nodes.items() if name != node_id and not item.stopped]
         return not self.settings.state_dir and all(item.signalled_s < inf for item in others)

@@ -28,7 +28,7 @@ from zephyr.chaos.sim.judges.ledger import Ledger
 from zephyr.chaos.sim.judges.recorded import SETTLE_S, RecordedSimulation
 from zephyr.chaos.sim.nemesis.faults import SETTINGS, FaultyCluster
 from zephyr.config import Settings
-from zephyr.protocol.events import EvictionRequested, StateRoomChanged
+from zephyr.protocol.events import EvictionRequested, SilentEvictionRequested, StateRoomChanged
 from zephyr.protocol.model import NodeId
 
 SHAPES = ((3, 3), (4, 3), (5, 3), (3, 3), (5, 3), (4, 3), (1, 3), (3, 2), (3, 1), (5, 5), (2, 3))
@@ -210,6 +210,8 @@ class RestartsRun(FaultyCluster):
         if record is not None and record.full_stop is not None:
             for node_id in late:
                 simulation.order(early[0], EvictionRequested(node_id))
+        elif simulation.node(early[0]).reconciler.announced_outvoted:
+            simulation.order(early[0], SilentEvictionRequested())
         self._wait_until(lambda: simulation.is_serving(early), "the others did not go on")
 
     def _maybe_change_ring(self) -> None:
