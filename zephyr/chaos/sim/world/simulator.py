@@ -304,8 +304,9 @@ class Simulation(Network):
         self.start_nodes(*node_ids)
 
     def pause(self, node_id: NodeId, duration_s: float) -> None:
-        """Pause a node as SIGSTOP does, and resume it after that time."""
-        self.nodes[node_id].resumes_s = self.now_s + duration_s
+        """Pause a node as SIGSTOP does, and resume it after that time, unless it is paused for longer already."""
+        simulated = self.nodes[node_id]
+        simulated.resumes_s = max(simulated.resumes_s, self.now_s + duration_s)
         self.record(node_id, f"paused for {duration_s:.1f} s")
 
     def stop(self, node_id: NodeId) -> None:
