@@ -204,6 +204,19 @@ def test_a_copy_from_a_recorded_full_stop_does():
     assert cluster["n1"].value == b"value"
 
 
+@pytest.mark.parametrize("first", IDS)
+def test_an_emptied_slot_keeps_what_its_owners_have_acknowledged_before_the_last_one_restarted(first):
+    cluster = with_value()
+    for node_id in "n0", "n1":
+        cluster.restart(node_id)
+    cluster.write(b"later", "n0", "n1")
+    cluster.wait(2)
+    cluster.restart("n2")
+    for node_id in first, *IDS:
+        cluster.check(node_id)
+    assert [cluster[node_id].value for node_id in IDS] == [b"later"] * 3
+
+
 def test_an_emptied_slot_has_forgotten_all_before_its_fetch_and_keeps_later_writes():
     cluster = with_value()
     old = cluster.stamp(b"old")

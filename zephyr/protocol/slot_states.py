@@ -36,7 +36,7 @@ class SlotState(Struct, frozen=True, array_like=True, gc=False, cache_hash=True)
     verified: _Version
     closed: _Version
     since: Annotated[bytes, Meta(max_length=16)] = b""
-    """When the owner's process began to take writes, if the copy has passed no check yet. Otherwise it is left out."""
+    """When the owner's process began to take the slot's writes, if the copy has passed no check. Otherwise left out."""
 
 
 _Slots = Annotated[list[Annotated[int, Meta(ge=0, lt=SLOTS)]], Meta(max_length=SLOTS)]

@@ -10,7 +10,7 @@ has its voters (`zephyr.replication.confirmation`):
     the voters are                         this node has then forgotten up to         and keeps
     N - W + 1 or more previous owners      the lowest version that so many have       what so many of them confirm
     fewer: those that are in sync          the highest of theirs                      what all of them confirm
-    none                                   the moment at which it began to fetch      only later writes
+    none                                   the moment at which an owner began it      only later writes
 
 With one replica, no other owner could ever confirm a value, so nothing is dropped.
 
@@ -78,6 +78,12 @@ _Evidence: TypeAlias = tuple[
 forgotten, and whether any value has entered past the gate."""
 
 
+def _emptied_below(began: Version, states: dict[NodeId, SlotState]) -> Version:
+    """Return from when a slot without voters keeps its writes. Other owners may have acknowledged some earlier."""
+    since = min([state.since for state in states.values() if state.since], default=began)
+    return min(began, max([since, *[state.forgotten for state in states.values()]]))
+
+
 class SlotChecks:
     """Collects what the sources say of each slot that this node fetches, and judges the slot when all have sent it."""
 
@@ -93,8 +99,7 @@ class SlotChecks:
     ) -> None:
         """`on_too_few` gets the silent owners without which a hand-over cannot judge some slots."""
         self.open: set[int] = set()
-        self._began: dict[int, Version] = {}
-        """When this node began to fetch each of them."""
+        self._began = own_slots.began_by_slot
         self.pending: set[int] = set()
         """Those of the open slots that are not in sync. The others are handed over."""
         self._past_gate = transfers.past_gate
@@ -133,7 +138,6 @@ class SlotChecks:
         """Note that a scan for new slots begins. The slots that are being judged may have other voters now."""
         if self._watermarks.is_in_force:
             self._own_slots.began = began = version_after(self._transfers.clock.latest_unix_ms(now.unix_ms) - 1)
-            self._own_slots.since = self._own_slots.since or began
             self._watermarks.watch_admissions(began)
         self._values.cancel(self._checked)
         self._due, self._postponed, self._checked = set(), set(), {}
@@ -163,7 +167,8 @@ class SlotChecks:
             found.difference_update(slots)
         if not self.open:
             self.open.clear()  # A set keeps its table otherwise.
-            self._sent, self._checked, self._began = {}, {}, {}
+            self._began.clear()
+            self._sent, self._checked = {}, {}
             return
         for sent in self._sent.values():
             sent.remove(slots)
@@ -298,7 +303,7 @@ class SlotChecks:
         """
         watermarks = self._watermarks
         forgotten = sorted([states[voter].forgotten for voter in voters.ids])
-        below = forgotten[voters.need - 1] if forgotten else self._began[slots[0]]
+        below = forgotten[voters.need - 1] if forgotten else _emptied_below(self._began[slots[0]], states)
         self._transfers.closing.note_forgotten(below if forgotten else VERSION_ZERO)
         below = max(below, voters.refuted)
         confirming = [voter for voter in voters.ids if self._confirms_all(voter, states[voter], known)]
