@@ -261,14 +261,14 @@ def test_an_owner_that_was_removed_while_paused_stays_lost_in_an_unfinished_ring
 
 @pytest.mark.nightly
 def test_an_owner_that_exits_without_a_hand_off_after_a_kill_excuses_a_stale_value():
-    result = played("3 cut-etcd:n1 kill:n2 term:n1@copy+")
+    result = played("3-no-folder etcd-stop pause:n3 kill:n2 term:n1 resume")
     assert (result.failure, Excuse.ONLY_STALE_OWNER in result.excuses) == ("", True)
 
 
 @pytest.mark.nightly
 def test_a_deletion_may_be_undone_if_all_owners_that_know_it_exit_before_their_hand_offs_end():
-    result = played("4-no-etcd drain:n2 term:n3@switch term:n4@copy+")
-    assert (result.failure, result.excuses) == ("", {Excuse.ONLY_STALE_OWNER})
+    result = played("3-no-folder etcd-stop pause:n1 term-all resume")
+    assert (result.failure, result.excuses) == ("", {Excuse.ONLY_STALE_OWNER, Excuse.OWNERS_KILLED})
 
 
 @pytest.mark.nightly
@@ -352,7 +352,7 @@ def test_no_stale_value_returns_after_a_pause_a_stop_and_a_kill():
 
 @pytest.mark.nightly
 def test_a_key_may_miss_if_an_owner_gets_only_the_version_of_an_unknown_write():
-    result = played("3-no-etcd term-all start-all term:n3 drain:n2 term:n2@copy start:n3@switch term:n3@loading")
+    result = played("3 term:n3 drain:n2 term:n2@copy")
     assert (result.failure, result.excuses) == ("", {Excuse.UNKNOWN_WRITE})
 
 
