@@ -435,13 +435,13 @@ class Plan:
 
     def _partition(self) -> None:
         side = self.rng.sample(self._hosts(), self.rng.randint(1, len(self.ids) // 2))
-        for node in self.world.running():
+        for node in self.world.nodes.values():  # One that is down may start during the partition.
             self._excuse(node, PLAN_FAULTS_S)
         self.world.network.partition(side, refusing=self.rng.random() < 0.2)
 
     def _mend(self) -> None:
         self.world.network.heal()
-        for node in self.world.running():
+        for node in self.world.nodes.values():
             if self.excused_s.get(node.id, 0.0) > PLAN_FAULTS_S and node.host.starved_s is None:
                 self.excused_s[node.id] = self.world.now_s + PLAN_EXCUSED_S
 
