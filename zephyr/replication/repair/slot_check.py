@@ -10,7 +10,7 @@ has its voters (`zephyr.replication.confirmation`):
     the voters are                         this node has then forgotten up to         and keeps
     N - W + 1 or more previous owners      the lowest version that so many have       what so many of them confirm
     fewer: those that are in sync          the highest of theirs                      what all of them confirm
-    none                                   the moment at which an owner began it      only later writes
+    none                                   when the first owner began to fetch        only later writes
 
 With one replica, no other owner could ever confirm a value, so nothing is dropped.
 
