@@ -137,8 +137,21 @@ def test_more_confirmations_than_needed_are_enough():
 @pytest.mark.parametrize(("first", "is_at_once"), [(IN_SYNC, True), (RESUMED, False), (UNTRUSTED, False)])
 def test_a_source_does_not_confirm_what_it_has_sent_before_its_own_check(first, is_at_once):
     checker = Checker()
-    checker.take_page("n1", state(first))
+    checker.take_page("n1", state(first, forgotten=500))
     assert checker.judge(n1=FORGETFUL, n2=state()) is is_at_once
+
+
+@pytest.mark.parametrize("is_sent_twice", [False, True])
+def test_a_source_does_not_confirm_what_it_has_sent_before_it_forgot_more(is_sent_twice):
+    """The last of two owners has deleted the value since. In a ring of two, nobody would ever object to it again."""
+    checker = Checker(owners=("n1", "n2"), lost=("n2",))
+    checker.take_page("n1", state(forgotten=400))
+    if is_sent_twice:
+        checker.checks.take_slots("n1", {SLOT: state(forgotten=400)})
+    checker.take_page("n1", FORGETFUL, key=OTHER_KEY, known_s=600)
+    assert not checker.judge(n1=FORGETFUL)
+    checker.answer(n1=DENIAL)
+    assert (checker.passed, checker.has(), checker.has(OTHER_KEY)) == ([SLOT], False, True)
 
 
 def test_a_slot_is_verified_only_as_far_as_a_source_had_closed_at_its_first_page():

@@ -47,8 +47,8 @@ RETRY_S: Final = 0.5
 
 _ADMITTED: Final = ""
 """Stands for the senders of the values that have come by a write, a hint or a read's repair."""
-_UNCHECKED: Final = " "
-"""Stands for the sources that have sent values before their own check, which may have dropped them since."""
+_FORMER: Final = " "
+"""Stands for the sources that may no longer hold what they have sent: they have since passed a check, or forgotten."""
 
 
 class _Sent:
@@ -60,15 +60,15 @@ class _Sent:
         """The state at the first page of a slot that takes several."""
         self.known: dict[int, Version] = {}
         """Slot -> the version up to which all values from this source are known to be current."""
-        self.lowest_sync_state: dict[int, int] = {}
-        """Slot -> the lowest sync state with which the source has sent values, unless it was always in sync."""
+        self.weakest: dict[int, SlotState] = {}
+        """Slot -> the lowest sync state, and the least that the source had forgotten, when it has sent values."""
 
     def remove(self, slots: Iterable[int]) -> None:
         for slot in slots if self.complete or self.begun or self.known else ():
             self.complete.pop(slot, None)
             self.begun.pop(slot, None)
             self.known.pop(slot, None)
-            self.lowest_sync_state.pop(slot, None)
+            self.weakest.pop(slot, None)
 
 
 _Evidence: TypeAlias = tuple[
@@ -76,6 +76,16 @@ _Evidence: TypeAlias = tuple[
 ]
 """The owners, the state and the `known` of each source, this node's own vote, when it began, what it has
 forgotten, and whether any value has entered past the gate."""
+
+
+def _has_moved_on(earlier: SlotState, later: SlotState) -> bool:
+    return earlier.sync_state < later.sync_state or earlier.forgotten < later.forgotten
+
+
+def _weaker(one: SlotState, other: SlotState) -> SlotState:
+    if not _has_moved_on(other, one):
+        return one
+    return replace(one, sync_state=min(one.sync_state, other.sync_state), forgotten=min(one.forgotten, other.forgotten))
 
 
 def _emptied_below(began: Version, states: dict[NodeId, SlotState]) -> Version:
@@ -183,8 +193,7 @@ class SlotChecks:
             sent.known[slot] = min(known[slot], sent.known.get(slot, VERSION_MAX))
             if slot in states:
                 sent.begun.setdefault(slot, states[slot])
-                if states[slot].sync_state < sent.lowest_sync_state.get(slot, IN_SYNC):
-                    sent.lowest_sync_state[slot] = states[slot].sync_state
+                sent.weakest[slot] = _weaker(sent.weakest.get(slot, states[slot]), states[slot])
 
     def take_slots(self, source: NodeId, states: dict[int, SlotState]) -> None:
         """Note the slots that a source has sent in full. Only its closing before their first pages counts."""
@@ -194,10 +203,10 @@ class SlotChecks:
             if first is not None and first.closed < state.closed:
                 state = replace(state, closed=first.closed)
             sent.complete[slot] = state
-            if sent.lowest_sync_state.get(slot, IN_SYNC) < state.sync_state:
-                del sent.lowest_sync_state[slot]
-                unchecked = self._sent.setdefault(_UNCHECKED, _Sent()).known
-                unchecked[slot] = min(sent.known.pop(slot), unchecked.get(slot, VERSION_MAX))
+            if _has_moved_on(sent.weakest.get(slot, state), state):
+                del sent.weakest[slot]
+                former = self._sent.setdefault(_FORMER, _Sent()).known
+                former[slot] = min(sent.known.pop(slot), former.get(slot, VERSION_MAX))
 
     def end(self, slots: set[int]) -> None:
         """Note that these slots wait for no source that can answer."""
