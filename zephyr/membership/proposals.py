@@ -83,6 +83,8 @@ class RingProposer:
         """Time at which this node learned of the step."""
         self.admin_commands = PendingAdminCommands(settings, etcd, swim, progress, majority)
         """Pending drains and flushes. Call `hurry` after adding one."""
+        self.is_retired = False
+        """Whether this node saves its data. It proposes nothing then, because a new ring would outdate its file."""
 
     @property
     def saved(self) -> RingRecord | None:
@@ -140,6 +142,11 @@ class RingProposer:
     def hurry(self) -> None:
         """Make the next `poll` due at once."""
         self._turns.wake_at(-inf)
+
+    def retire(self) -> None:
+        """Note that this node begins to save. The ring of a full stop has waited for that, so look at it at once."""
+        self.is_retired = True
+        self.hurry()
 
     def poll(
         self,

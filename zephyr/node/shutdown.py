@@ -409,7 +409,7 @@ class Shutdown:
                 control.swim.keeps_generation = True
             case "retire":
                 control.ownership.retire()
-                self._reconciler.proposer.hurry()  # The ring of a full stop has waited for this.
+                self._reconciler.proposer.retire()
                 lead = "the ring record does not show this stop"
                 return [] if self._is_recorded else self._explain("saving-unrecorded", lead, now)
             case "save":

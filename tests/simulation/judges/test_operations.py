@@ -117,6 +117,11 @@ def test_a_full_stop_after_a_second_loss_costs_only_the_writes_that_its_survivor
     assert (result.failure, result.excuses - of_lost_holders - OF_MISSED_WRITES) == ("", set())
 
 
+def test_a_node_that_saves_without_a_record_does_not_outdate_its_own_file():
+    """Only n2 reaches etcd, and the lease of n3 ends while n2 lingers."""
+    assert played("3-one-copy kill:n1 split-with-etcd:n2@switch term:n2@switch").failure == ""
+
+
 def test_a_start_as_the_last_node_leaves_is_excused_and_its_report_is_true():
     result = played("3-no-folder term:n1 term-all start:n1@switch")
     assert (result.failure, result.excuses - {Excuse.UNKNOWN_WRITE}) == ("", {Excuse.OWNERS_KILLED})
