@@ -268,8 +268,11 @@ class Copies:
             self.lapses.add(frozenset(causes.values()))
 
     def _note_older_values(self, nodes: Mapping[NodeId, Node], sync_states: SyncStates) -> None:
-        """An owner that was catching up at the write may yet pass its check, with pages from before the write."""
-        if len(self._causes.keys() - self._latecomers) > sync_states.lost_holders_max:
+        """An owner that was catching up at the write may yet pass its check, with pages from before the write.
+
+        During a change, a write also reaches the owners by the other ring. They do not count among the lost ones.
+        """
+        if len((self._causes.keys() & self._owners) - self._latecomers) > sync_states.lost_holders_max:
             return
         deciders = {item: sync_states.last_node(item) for item in sync_states.deciders(self.slot)}
         catching_up = {

@@ -110,11 +110,13 @@ class SideJudge:
         world, record = self._world, self._record_of(side)
         if record is None or record.full_stop is not None:
             return
-        if not any(self._is_majority(side, item) for item in (record, self._before) if item is not None):
+        has_authority, before = not world.settings.etcd or all(map(world.etcd_reachable, side)), self._before
+        # Without etcd, a side cannot learn a record that the other side has written.
+        records = [record, before] if before and (has_authority or before.version <= record.version) else [record]
+        if not any(self._is_majority(side, item) for item in records):
             return
-        has_authority = not world.settings.etcd or all(map(world.etcd_reachable, side))
         may_heal = has_authority and record.absence is None  # The ring waits for a member that restarts.
-        members = {*record.ids, *(() if self._before is None else self._before.ids)}
+        members = {node_id for item in records for node_id in item.ids}
         for key, host in product(keys, filter(members.__contains__, side)):
             if may_heal or _has_quorum(side, key, record):
                 yield key, host
