@@ -15,7 +15,7 @@ an owner that may decide the slot alone had it at that moment.
 A write can also miss without a lapse: when an owner that lacks it has forgotten newer versions, and a holder is lost.
 """
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Container, Mapping
 from dataclasses import dataclass, field
 from typing import Final, TypeAlias, get_args
 
@@ -134,6 +134,18 @@ class Copies:
                 self._forgetful.add(node_id)
             if node_id not in self._saved and node.rebalancing.owns(self.slot):
                 self._is_outlived |= self._is_only_in_few_files
+
+    def note_forgotten(self, deletions: Container[Version], sync_states: SyncStates) -> None:
+        """Take note of the owners that have missed the write, and have since forgotten a newer one of these deletions.
+
+        After a mass deletion, the ghosts that rebalancing copies can displace even the newest deletion.
+        """
+        for node_id, node in self._passed_over.items() if self.value is not None else ():
+            forgotten = node.store.watermarks.forgotten(self.slot)
+            if forgotten > self.version and forgotten in deletions and not self._is_stored(node):
+                self._forgetful.add(node_id)
+                if self.holders.intersection(self._owners) and self._is_unconfirmed(sync_states):
+                    self.facts |= {"deletions forgotten", "too few can confirm"}
 
     def lose(self, node_id: NodeId, cause: Cause) -> None:
         """Take note of a node whose copy no longer counts. The first cause stays, and only a file can get more."""

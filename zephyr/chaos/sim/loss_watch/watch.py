@@ -22,6 +22,7 @@ from zephyr.protocol.model import NodeId
 from zephyr.ring.record import Place, RingRecord
 from zephyr.ring.ring import Ring, RingMember, build_ring
 from zephyr.ring.slots import key_slot
+from zephyr.store.ghosts import just_below
 
 FULL_REPLICAS: Final = 3
 
@@ -183,7 +184,11 @@ class LossWatch:
             return
         self._has_news = False
         self._see_copies()
+        deletions = {copies.version for copies in self.copies.values() if copies.value is None}
+        deletions |= {*map(just_below, deletions)}  # The ghost of a node that has only heard of the version.
         for key, copies in self.copies.items():
+            if self._has_mass_deletions:
+                copies.note_forgotten(deletions, self)
             copies.follow(nodes, self.owners(key), in_sync, self)
         if self._is_healed and not self._is_reading:
             self._unhealed.clear()
