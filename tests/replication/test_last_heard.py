@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 from tests.support.replication.replicas import at
 from zephyr.config import MEMBERS_MAX
-from zephyr.node.last_heard import PERIOD_S, LastHeard
+from zephyr.node.last_heard import NOTICE_S, PERIOD_S, LastHeard
 from zephyr.protocol.calls import Calls
 from zephyr.protocol.loss_report import LossReport
 from zephyr.replication.loss.log import LossLog
@@ -21,8 +21,8 @@ class Listener:
             self.statuses[node_id] = SimpleNamespace(state=state, member=SimpleNamespace(epoch=epoch), heard_s=second)
         self.heard.poll(list(self.statuses), at(polled_s or second))
 
-    def earliest(self, *node_ids):
-        return self.heard.earliest_unix_ms(node_ids, at(100))
+    def earliest(self, *node_ids, found_s=100):
+        return self.heard.earliest_unix_ms(node_ids, at(found_s).unix_ms, at(100))
 
 
 def test_a_member_is_dated_by_its_last_packet_before_it_fell_silent_or_was_replaced():
@@ -51,6 +51,13 @@ def test_a_later_silence_replaces_an_earlier_one():
     assert listener.earliest("n2") == at(2).unix_ms
 
 
+def test_a_member_that_ends_after_a_loss_does_not_date_it():
+    listener = Listener()
+    listener.hear(1, "n2")
+    listener.hear(10, "n2", state="dead")
+    assert [listener.earliest("n2", found_s=second - NOTICE_S) for second in (9.9, 10)] == [0, at(1).unix_ms]
+
+
 def test_members_are_sampled_and_only_the_latest_ends_are_kept():
     listener, ids = Listener(), [f"n{number}" for number in range(MEMBERS_MAX + 1)]
     listener.hear(1, *ids)
@@ -64,6 +71,6 @@ def test_a_report_is_dated_once_and_only_by_a_time_before_it():
     log, dates = LossLog("n1", Calls()), []
     log.add([LossReport(at(5).unix_ms, at(5).unix_ms, ("n2",), 1)], at(5))
     for heard_ms in 0, at(6).unix_ms, at(4).unix_ms, at(3).unix_ms:
-        log.date(lambda _ids, heard_ms=heard_ms: heard_ms, at(7))
+        log.date(lambda *_, heard_ms=heard_ms: heard_ms, at(7))
         dates += [report.heard_unix_ms for report in log.reports]
     assert dates == [0, 0, at(4).unix_ms, at(4).unix_ms]
