@@ -19,6 +19,7 @@ from zephyr.replication.loss.completeness import (
 )
 from zephyr.replication.loss.former_holders import FormerHolders
 from zephyr.ring.slots import key_slot
+from zephyr.store.record import version_after
 
 THREE = first("n1", "n2", "n3")
 FOUR = first("n1", "n2", "n3", "n4")
@@ -421,13 +422,13 @@ def test_a_dropped_value_that_a_lost_owner_may_have_had_puts_its_slot_at_risk():
 
 def test_a_node_that_still_has_a_slot_corrects_the_report_of_its_loss():
     owner, lost = Owner(THREE), slot_set([SLOT, SLOT + 1])
-    owner.audit.correct_reports(at(1))
+    owner.audit.correct_reports(at(1), keeps_values=True)
     owner.audit.log.add([LossReport(at(1).unix_ms, at(1).unix_ms, ("n1",), lost, lost)], at(1))
-    owner.audit.correct_reports(at(1))
+    owner.audit.correct_reports(at(1), keeps_values=True)
     assert [(report.at_risk, report.lost) for report in owner.audit.log.reports] == [(1 << SLOT, 2 << SLOT)]
     owner.copies.receive([2], (), at(0).unix_ms)
     owner.audit.log.add([LossReport(at(1).unix_ms, at(1).unix_ms, ("n1",), 1 << 2, 1 << 2)], at(1))
-    owner.audit.correct_reports(at(1))
+    owner.audit.correct_reports(at(1), keeps_values=True)
     assert [report.at_risk for report in owner.audit.log.reports] == [slot_set([SLOT, 2])]
 
 
@@ -436,8 +437,26 @@ def test_so_does_one_to_which_the_slot_returns_with_its_data():
     owner.node.put(b"key", b"value")
     owner.follow(drained, drained.advance("n2"), settled(drained))
     owner.audit.log.add([LossReport(at(1).unix_ms, at(1).unix_ms, ("n2", "n3"), 1 << slot, 1 << slot)], at(1))
-    owner.audit.correct_reports(at(1))
+    owner.audit.correct_reports(at(1), keeps_values=True)
     assert owner.findings == [(("n2", "n3"), "lost")]
     owner.follow(owner.record.next("n2", "joined", put=places("n1")))
-    owner.audit.correct_reports(at(1))
+    owner.audit.correct_reports(at(1), keeps_values=True)
     assert owner.findings == [(("n2", "n3"), "at-risk")]
+
+
+@pytest.mark.parametrize(
+    ("forgotten_s", "heard_ms", "state"),
+    [(0.499, at(0.5).unix_ms, "at-risk"), (0.5, at(0.5).unix_ms, "lost"), (0.499, 0, "lost")],
+    ids=["remembers", "was emptied", "undated"],
+)
+def test_a_checked_copy_has_survived_only_if_it_remembers_the_time_before_the_loss(forgotten_s, heard_ms, state):
+    owner, lost = Owner(THREE), slot_set([SLOT])
+    owner.node.store.watermarks.forget(SLOT, version_after(at(forgotten_s).unix_ms - 1))
+    owner.audit.log.add([LossReport(at(1).unix_ms, at(1).unix_ms, ("n2",), lost, lost, 0, heard_ms)], at(1))
+    owner.audit.begin([SLOT], is_hand_over=True)
+    owner.audit.correct_reports(at(1), keeps_values=False)
+    assert owner.findings == [(("n2",), "lost")], "its check may yet empty it"
+    owner.audit.end({SLOT})
+    owner.audit.poll(set(), at(1))
+    owner.audit.correct_reports(at(1), keeps_values=False)
+    assert owner.findings == [(("n2",), state)]

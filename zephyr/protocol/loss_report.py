@@ -48,7 +48,7 @@ class LossReport(Struct, frozen=True):
     emptied: int = 0
     """The affected slots of which no copy was found."""
     survived: int = 0
-    """The `emptied` slots with an owner that turned out to be only cut off or paused."""
+    """The `emptied` slots of which another node has turned out to have a copy."""
     heard_unix_ms: int = 0
     """When the first of the `nodes` was last heard before that. 0 if no member knows."""
 
