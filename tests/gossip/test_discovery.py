@@ -25,6 +25,17 @@ def test_a_member_that_left_is_still_pinged_and_found_when_its_address_is_used_a
     assert one.state("a") == "alive"
 
 
+def test_a_live_member_that_names_an_unknown_one_is_asked_for_its_table():
+    one = GossipMember("a", "b", "c")
+    one.hear("b", Dead("c", EPOCH, 0, "b"))
+
+    def asked(node_ids, witness):
+        return [it.address for it in one.swim.ask_about(node_ids, witness) if isinstance(it, OpenStream)]
+
+    assert asked([one.swim.member.id, "a", "b", "c"], "a") == asked(["x"], "c") == asked(["x"], "x") == []
+    assert asked(["a", "x"], "a") == ["a:2"]
+
+
 def resolve_times(one: GossipMember, seconds: float, answer: object) -> list[float]:
     """Return when the seeds were asked for, each time answered."""
     times_s = [0.0] if any(isinstance(effect, ResolveSeeds) for effect in one.effects) else []

@@ -4,6 +4,7 @@ Probes and broadcasts reach only members that a node knows to be alive. For as l
 
 - its seeds, to join, and to find the other half of a cluster after a partition;
 - members that another membership source names, such as etcd;
+- a member that names one which this node has never heard of;
 - dead members, which may be alive after all;
 - one live member from time to time, to learn what broadcasts have missed.
 """
@@ -20,7 +21,7 @@ from zephyr.gossip.seeds import Seeds
 from zephyr.gossip.table import MemberEntry
 from zephyr.protocol.events import ResolveSeeds, SeedsResolved
 from zephyr.protocol.gossip import Packet, Ping
-from zephyr.protocol.model import Address, Instant, Member
+from zephyr.protocol.model import Address, Instant, Member, NodeId
 
 SYNC_SCALE_MEMBERS = 32
 """Up to this many members, the profile's push-pull interval applies. Each doubling of the cluster adds one interval."""
@@ -183,6 +184,13 @@ class Discovery:
             else:
                 self._outbox.sync_with(member.gossip)
         self._timers.at(now.monotonic_s + INTRODUCE_RETRY_S, self._introduce)
+
+    def ask_about(self, node_ids: Iterable[NodeId], witness: NodeId) -> None:
+        """Make a push-pull with a member that has named these ids, if gossip does not know all of them."""
+        members, record = self._table.members, self._table.members.get(witness)
+        has_missed = any(node_id not in members and node_id != self._own.member.id for node_id in node_ids)
+        if has_missed and record is not None and record.live_index >= 0 and not self._own.is_leaving:
+            self._outbox.sync_with(record.member.gossip)
 
     def on_connected(self, member: Member) -> None:
         """Make a push-pull with an unknown member that has connected: it may have started without knowing any other.

@@ -177,6 +177,7 @@ NAMED: Final = {
     "departing-owners-beyond-the-cut": "3 drain:n1 drain:n2@copy split-with-etcd:n3@copy",
     "hand-over-without-the-third-owner": "3-no-folder split-with-etcd:n1 power-off:n2 drain:n2",
     "takeover-after-the-switch": "3 drain:n1 power-off:n2@copy term:n3@switch",
+    "join-as-a-partition-ends": "4-no-etcd split:n1 add@copy heal@switch",
     "join-undone-during-a-stop": "4 add split-with-etcd:n5@copy term-all@copy",
 }
 """Sequences that must need no excuse, unless they are expected to fail. They are played at any depth."""
