@@ -134,7 +134,8 @@ class Play:
         if moment != STOPPING:  # It cannot be held, and would be over after the writes.
             world.missing.clear()
             serving = self._sides.judge(is_settled=moment == SETTLED)
-            settled = self.record if moment == SETTLED and can_confirm(world, self.record) else None
+            must_serve = moment == SETTLED and can_confirm(world, self.record, self._sides.unproven())
+            settled = self.record if must_serve else None
             for side in world.sides() if world.cut_off else [world.machines]:
                 with self.keys.through(side):
                     self.keys.read(settled)

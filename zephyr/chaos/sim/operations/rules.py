@@ -77,15 +77,19 @@ def judge_loss_reports(world: World, watch: LossWatch, wait: Callable[[float], N
         raise ViolationError(f"alarmist: {false}")
 
 
-def can_confirm(world: World, record: RingRecord | None) -> bool:
-    """Return whether all nodes that run can confirm their ring, by etcd or by a majority. Only then must they serve."""
+def can_confirm(world: World, record: RingRecord | None, unproven: set[NodeId]) -> bool:
+    """Return whether all nodes that run can confirm their ring, by etcd or by a majority. Only then must they serve.
+
+    The `unproven` nodes have started again, and count for no majority yet.
+    """
     members = set(() if record is None else record.voters)
     silent = members & {*world.paused, *world.powered_off}
     if len(world.sides()) > 1 or 2 * len(silent) > len(members):
         return False
     if world.settings.etcd:
         return world.all_reach_etcd
-    if 2 * len(silent) == len(members) and min(members, default="") in silent:
+    members -= unproven - silent
+    if silent and (2 * len(silent), min(members) in silent) > (len(members), False):
         return False  # Of two halves, the one with the lowest id goes on.
     members = set(() if record is None else record.ids)
     return 2 * len(members & set(world.running())) > len(members)

@@ -55,6 +55,10 @@ class SideJudge:
             raise ViolationError(violation)
         return serving
 
+    def unproven(self) -> set[NodeId]:
+        """Return the nodes whose processes count for no majority yet."""
+        return {host for host, process in self._world.nodes.items() if process.address not in self._proven}
+
     def _follow_processes(self) -> None:
         world = self._world
         for side in world.sides():
