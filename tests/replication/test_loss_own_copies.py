@@ -10,6 +10,8 @@ from zephyr.config import SLOTS
 from zephyr.protocol.loss_report import LossReport, slot_set
 from zephyr.replication.loss.completeness import COMPLETE, EMPTY, LACKS_VALUES, PARTIAL, WAS_COMPLETE, pack_completeness
 from zephyr.replication.loss.own_copies import OwnCopies
+from zephyr.store.record import version_after
+from zephyr.store.watermarks import Watermarks
 
 SLOT, OTHER, LAST = 1, 2, SLOTS - 1
 TURNOVER = 13
@@ -208,3 +210,11 @@ def test_a_copy_of_a_survivor_has_survived_too(copies):
     """A later finding voids `survived`. If the first survivor has restarted by then, only this copy can restore it."""
     copies.receive([SLOT, OTHER], (replace(lost(SLOT, OTHER), survived=slot_set([SLOT])),), 2500)
     assert copies.survivors_of(lost(SLOT, OTHER, last_ms=3000)) == slot_set([SLOT])
+
+
+def test_only_an_audited_copy_remembers_a_time_up_to_which_it_has_not_forgotten(copies, store):
+    store.watermarks = Watermarks()
+    store.watermarks.forget(OTHER, version_after(999))
+    copies.receive([0], (), 0)
+    copies.complete([OTHER, LAST], (), 0)
+    assert [copies.remembering(unix_ms) for unix_ms in (0, 1000, 1001)] == [0, 1 << LAST, slot_set([OTHER, LAST])]
