@@ -6,7 +6,8 @@ is wrong because copies of a write are gone, the judge asks once for each copy, 
 
 A fact is something that the scenario did or saw. A simulated judge may also look at which node has stored or evicted
 which version. It never takes the product's word for a fact: neither its log of ghosts, nor its reports, nor its
-deadlines. A judge that does not collect a fact is merely stricter than the manual.
+deadlines. The one exception is a slot's *forgotten up to*, where it matches a deletion that the scenario has made. A
+judge that does not collect a fact is merely stricter than the manual.
 
     judge                                                    its facts come from
     `operate`, and the scenarios `restarts` and `losses`     `zephyr.chaos.sim.loss_watch`
